@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 
 /// Messages of the admin API that the SDK exposes, and that can still gain fields.
-const OPEN: [&str; 13] = [
+const OPEN: [&str; 15] = [
     "AllowNetworkRequest",
     "CheckNetworkResponse",
     "ClusterSetting",
     "CreateNetworkRequest",
     "DenyNetworkRequest",
     "GetNetworkResponse",
+    "MoveVolumeRequest",
     "NamedNetwork",
     "NetworkAgent",
     "NetworkProblem",
@@ -17,6 +18,7 @@ const OPEN: [&str; 13] = [
     "NetworkTask",
     "RemoveNetworkRequest",
     "SetSettingRequest",
+    "VolumeMove",
 ];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -23,6 +23,7 @@ STORAGE: dict[str, dict[str, Any]] = {
     "get_volume": {},
     "list_volumes": {},
     "adopt_volume": {},
+    "cancel_volume_move": {},
     "destroy_volume": {},
     "set_setting": {"name": "network-pool", "value": "10.64.0.0/10"},
     "create_network": {"name": "shop", "roles": "db", "subnet": "10.64.0.0/24"},
@@ -74,8 +75,8 @@ def main() -> None:
             kind = [part for part in dir(module) if part.endswith("Body")][0]
             given["body"] = getattr(module, kind)(**STORAGE.get(name, {}))
         answer = call(name, client, **given)
-        if name == "adopt_volume" or (name.endswith("_volume") and not has_volumes):
-            # The volume is not unclaimed, or the agent has none.
+        if name in ("adopt_volume", "cancel_volume_move") or (name.endswith("_volume") and not has_volumes):
+            # The volume is neither unclaimed nor moving, or the agent has none.
             assert answer.status_code in (404, 409) and answer.parsed.reason, answer
             continue
         if name == "scale_cluster":

@@ -54,8 +54,11 @@ pub(super) async fn back_up(
             let VolumeInfo { name, bytes, shared, labels, .. } = &lease.volume;
             let about = serde_json::json!({ "volume": name.to_string(), "bytes": bytes, "shared": shared, "labels": labels });
             let root = store.open(&lease.volume).map_err(failed)?;
-            proffer_images::back_up(root, &about.to_string(), BufWriter::with_capacity(CHUNK_BYTES, chunks))
-                .map_err(failed)
+            let output = BufWriter::with_capacity(CHUNK_BYTES, chunks);
+            match request.manifest {
+                true => proffer_images::manifest(root, output).map_err(failed),
+                false => proffer_images::back_up(root, &about.to_string(), output).map_err(failed),
+            }
         })
         .await
     };

@@ -84,7 +84,17 @@ impl AdminClient {
     /// # Errors
     /// The volume does not exist any more, the caller may not read it, or its agent is unreachable.
     pub async fn back_up_volume(&self, volume: &Volume, live: bool) -> Result<BackupReader, Error> {
-        let request = pb::BackupVolumeRequest { name: volume.name.clone(), uid: volume.uid, live };
+        self.read_volume(volume, live, false).await
+    }
+
+    /// Reads pieces that are equal for idle volumes with the same files.
+    #[doc(hidden)]
+    pub async fn volume_manifest(&self, volume: &Volume) -> Result<BackupReader, Error> {
+        self.read_volume(volume, false, true).await
+    }
+
+    async fn read_volume(&self, volume: &Volume, live: bool, manifest: bool) -> Result<BackupReader, Error> {
+        let request = pb::BackupVolumeRequest { name: volume.name.clone(), uid: volume.uid, live, manifest };
         let stream = self.ask(BACK_UP, async |mut c| c.backup_volume(request.clone()).await).await?;
         Ok(BackupReader { stream })
     }

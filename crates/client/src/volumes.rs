@@ -10,6 +10,7 @@
 //! # }
 //! ```
 
+use proffer_types::claim::MoveStep;
 use proffer_types::volume::Labels;
 use proffer_types::{AgentId, FrameworkId, Resources, Role};
 use proffer_wire::admin::v1 as pb;
@@ -17,7 +18,7 @@ use proffer_wire::to_proto;
 
 use crate::admin::{AdminClient, Error, fresh};
 
-pub use pb::{Reservation, Volume, VolumeUser};
+pub use pb::{Reservation, Volume, VolumeMove, VolumeUser};
 
 /// Which volumes or reservations to list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -40,15 +41,25 @@ impl VolumeFilter {
 impl AdminClient {
     /// Lists the volumes that the caller may view, by name. A name occurs again for an unclaimed copy on another agent.
     pub async fn volumes(&self, filter: &VolumeFilter) -> Result<Vec<Volume>, Error> {
+        Ok(self.volumes_with_moves(filter).await?.into_iter().map(|(volume, _)| volume).collect())
+    }
+
+    /// The same, with the moves of those that have any.
+    #[doc(hidden)]
+    pub async fn volumes_with_moves(
+        &self,
+        filter: &VolumeFilter,
+    ) -> Result<Vec<(Volume, Option<VolumeMove>)>, Error> {
         let what = "list volumes";
         let volumes = self.pages(what, async |token| {
             let ((role, agent_id, framework_id), page) = (filter.fields(), Some(pb::Page { size: 0, token }));
             let request = pb::ListVolumesRequest { read: fresh(), page, role, agent_id, framework_id };
             let answer = self.ask(what, async |mut c| c.list_volumes(request.clone()).await).await?;
-            Ok((answer.view, answer.volumes, answer.next))
+            let moves = Vec::from_iter(answer.volumes.iter().map(|it| answer.moves.get(&it.uid).copied()));
+            Ok((answer.view, answer.volumes.into_iter().zip(moves).collect(), answer.next))
         });
-        let mut volumes = volumes.await?;
-        volumes.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut volumes: Vec<(Volume, _)> = volumes.await?;
+        volumes.sort_by(|a, b| a.0.name.cmp(&b.0.name));
         Ok(volumes)
     }
 
@@ -59,6 +70,14 @@ impl AdminClient {
         let answer = self.ask(what, async |mut c| c.get_volume(request.clone()).await).await?;
         self.seen_in(what, answer.view)?;
         Ok(answer.volume.unwrap_or_default())
+    }
+
+    /// Takes a step of moving a volume.
+    #[doc(hidden)]
+    pub async fn move_volume(&self, name: &str, step: &MoveStep) -> Result<(), Error> {
+        let mut request = pb::MoveVolumeRequest::default();
+        (request.name, request.step) = (name.into(), Some(to_proto::move_step(step)));
+        self.order(request).await
     }
 
     /// Lists the static and dynamic reservations that the caller may view, by agent.

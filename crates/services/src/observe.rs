@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proffer_client::rows::AgentRow;
-use proffer_client::volumes::{Reservation, Volume, VolumeFilter};
+use proffer_client::volumes::{Reservation, Volume, VolumeFilter, VolumeMove};
 use proffer_client::{AdminClient, admin};
 use proffer_cluster::{Agent, Cluster, Holder, VolumeState, pools};
 use proffer_types::agent::Contact;
@@ -15,8 +15,18 @@ use proffer_wire::from_proto::reserved_amounts;
 /// The cluster, and the volumes with their labels.
 pub(crate) async fn list(admin: &AdminClient) -> Result<(Cluster, Vec<Volume>), admin::Error> {
     let all = VolumeFilter::default();
-    let (agents, reservations, volumes) =
-        tokio::try_join!(admin.agents_with_contact(), admin.reservations(&all), admin.volumes(&all))?;
+    let (agents, reservations, volumes) = tokio::try_join!(
+        admin.agents_with_contact(),
+        admin.reservations(&all),
+        admin.volumes_with_moves(&all)
+    )?;
+    let (volumes, modeled): (Vec<_>, Vec<_>) = volumes
+        .into_iter()
+        .map(|(row, moves)| {
+            let modeled = volume(&row, moves);
+            (row, modeled)
+        })
+        .unzip();
     let mut claims: BTreeMap<u64, (Vec<&Reservation>, Vec<&Volume>)> = BTreeMap::new();
     for reservation in reservations.iter().filter(|it| it.dynamic && it.disk.is_empty()) {
         claims.entry(reservation.agent_id).or_default().0.push(reservation);
@@ -26,7 +36,7 @@ pub(crate) async fn list(admin: &AdminClient) -> Result<(Cluster, Vec<Volume>), 
         let (reservations, volumes) = claims.remove(&row.id.0).unwrap_or_default();
         agent(row, contact, &reservations, &volumes)
     });
-    Ok((Cluster::new(agents, volumes.iter().map(volume).collect()), volumes))
+    Ok((Cluster::new(agents, modeled), volumes))
 }
 
 fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes: &[&Volume]) -> Agent {
@@ -55,15 +65,17 @@ fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes
         contact,
         unreachable: row.state == Reachability::Unreachable,
         draining: row.drain.is_some(),
+        overdue: row.drain.as_ref().is_some_and(|drain| drain.remaining_ms == 0),
         closed: row.service == MaintenanceState::Deactivated,
     }
 }
 
-fn volume(row: &Volume) -> proffer_cluster::Volume {
+fn volume(row: &Volume, moves: Option<VolumeMove>) -> proffer_cluster::Volume {
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     proffer_cluster::Volume {
         name: row.name.clone(),
-        uid: row.uid,
+        uid: moves.map_or(row.uid, |it| it.first_uid),
+        moving: moves.is_some_and(|it| it.copy_uid != 0),
         agent: AgentId(row.agent_id),
         host: row.hostname.clone(),
         disk: given(&row.disk),

@@ -278,14 +278,13 @@ impl Canonical for GoneAgent {
 in_order! {
     crate::task::KillOrder { grace_ms, agent_seq, reason }
     Moment { at, wall_ms }
-    Drain { since, deadline, grace_max_ms, then }
     Window { begins, length_ms, notice_ms, grace_max_ms }
     Answer { index, content, first_launch, outcomes, rejected }
     crate::volume::Mount { volume, path, writable }
     crate::volume::VolumeInfo { name, uid, bytes, disk, shared, labels }
     crate::volume::PersistentVolume { info, agent, state, reservation, owns_reservation, creator, created_wall_ms }
     crate::claim::Reservation { quantities, creator }
-    crate::claim::Claims { reservations, volumes, unreported }
+    crate::claim::Move { copy, source_uid, expires, cpus_milli, mem_bytes }
     crate::resources::Volume { id, container_path }
     crate::resources::Disk { kind, id }
     crate::resources::Entry { attribution, quantities, copies }
@@ -521,6 +520,26 @@ impl Canonical for Agent {
         }
         if self.contact != crate::agent::Contact::Normal {
             (3u8, self.contact.number()).encode(out);
+        }
+    }
+}
+
+impl Canonical for crate::claim::Claims {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { reservations, volumes, unreported, incoming, first_uids } = self;
+        (reservations, (volumes, unreported)).encode(out);
+        if !incoming.is_empty() || !first_uids.is_empty() {
+            (163u8, (incoming, first_uids)).encode(out);
+        }
+    }
+}
+
+impl Canonical for Drain {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { since, deadline, grace_max_ms, then, waits } = self;
+        ((since, deadline), (grace_max_ms, then)).encode(out);
+        if *waits {
+            6u8.encode(out);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::resources::{Entry, ScalarKind, bytes};
 use crate::volume::{Labels, NewVolume, PersistentVolume, VolumeName};
-use crate::{Agent, AgentId, Attribution, FrameworkId, Quantities, Resources, Role};
+use crate::{Agent, AgentId, Attribution, ClusterTime, FrameworkId, Quantities, Resources, Role};
 
 /// An operation of an Accept that turns offered resources into others.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +48,40 @@ pub enum ClaimOrder {
     Destroy { name: VolumeName, agent: Option<AgentId> },
     /// Claims an unclaimed volume. It may replace a lost or missing one.
     Adopt { name: VolumeName, agent: Option<AgentId> },
+    /// Takes a step of moving a volume to another agent.
+    Move { name: VolumeName, step: MoveStep },
+}
+
+/// A move is cancelled unless its client renews it within this time, so that the volume's users can start again.
+pub const MOVE_LEASE_MS: u64 = 60_000;
+
+/// A step of a move. The numbers are the uid of the copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum MoveStep {
+    /// Reserves space and stops the users. With `force` that includes guarded ones, and they need not fit on the agent.
+    Start {
+        to: AgentId,
+        disk: Option<String>,
+        force: bool,
+    },
+    Renew(u64),
+    /// Makes the copy the volume, and destroys the original.
+    Commit(u64),
+    Cancel(Option<u64>),
+}
+
+/// A move that is not committed. No task can be launched on either the copy or the original.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Move {
+    /// `RESTORING` until its agent has the data.
+    pub copy: PersistentVolume,
+    pub source_uid: u64,
+    pub expires: ClusterTime,
+    /// What the users need on the new agent.
+    pub cpus_milli: u64,
+    pub mem_bytes: u64,
 }
 
 impl ClaimOrder {
@@ -56,7 +90,10 @@ impl ClaimOrder {
         match self {
             Self::Reserve { role, .. } | Self::Unreserve { role, .. } => role,
             Self::Create { volume, .. } => volume.name.role(),
-            Self::Grow { name, .. } | Self::Destroy { name, .. } | Self::Adopt { name, .. } => name.role(),
+            Self::Grow { name, .. }
+            | Self::Destroy { name, .. }
+            | Self::Adopt { name, .. }
+            | Self::Move { name, .. } => name.role(),
         }
     }
 }
@@ -76,6 +113,12 @@ impl fmt::Display for ClaimOrder {
             Self::Grow { name, bytes: size } => write!(f, "grow volume {name} to {}", bytes(*size)),
             Self::Destroy { name, .. } => write!(f, "destroy volume {name}"),
             Self::Adopt { name, .. } => write!(f, "adopt volume {name}"),
+            Self::Move { name, step } => match step {
+                MoveStep::Start { .. } => write!(f, "move volume {name}"),
+                MoveStep::Renew(_) => write!(f, "continue the move of volume {name}"),
+                MoveStep::Commit(_) => write!(f, "complete the move of volume {name}"),
+                MoveStep::Cancel(_) => write!(f, "cancel the move of volume {name}"),
+            },
         }
     }
 }
@@ -97,9 +140,18 @@ pub struct Claims {
     pub volumes: Vec<PersistentVolume>,
     /// The agent has not reported since a disaster recovery, so it may hold volumes that the masters do not know.
     pub unreported: bool,
+    /// The volumes that are being moved here. Their space is not offered.
+    pub incoming: Vec<Move>,
+    /// The uid that each moved volume had before its first move, by its present one.
+    pub first_uids: BTreeMap<u64, u64>,
 }
 
 impl Claims {
+    /// The volumes and the copies of incoming ones.
+    pub fn with_copies(&self) -> impl Iterator<Item = &PersistentVolume> {
+        self.volumes.iter().chain(self.incoming.iter().map(|it| &it.copy))
+    }
+
     /// The volume with this name that is among the agent's resources.
     pub fn volume(&self, name: &VolumeName) -> Option<&PersistentVolume> {
         self.named(name).find(|volume| volume.state.holds_disk())
@@ -117,13 +169,13 @@ impl Claims {
     /// If it declares less than is claimed, volumes come first, and reservations get what is left. A volume is left out
     /// only if its disk is: a smaller disk must not lock a task out of its data.
     pub fn total<'a>(&self, declared: &'a Resources) -> Cow<'a, Resources> {
-        if self.reservations.is_empty() && self.volumes.is_empty() {
+        if self.reservations.is_empty() && self.volumes.is_empty() && self.incoming.is_empty() {
             return Cow::Borrowed(declared);
         }
         let pair = |entry: &Entry| (entry.attribution.clone(), entry.quantities.clone());
         let mut rest: BTreeMap<Attribution, Quantities> = declared.entries().iter().map(pair).collect();
         let mut claimed = BTreeMap::new();
-        for volume in self.volumes.iter().filter(|volume| volume.state.holds_disk()) {
+        for (at, volume) in self.with_copies().enumerate().filter(|(_, volume)| volume.state.holds_disk()) {
             let on_disk = |entry: &&Entry| {
                 entry.attribution.disk_name() == volume.info.disk
                     && entry.quantities.scalar(ScalarKind::Disk) > 0
@@ -138,7 +190,7 @@ impl Claims {
                 let Some(left) = rest.get_mut(*source) else { continue };
                 (*left, owed) = (left.without(&owed), owed.without(left));
             }
-            if !sources.is_empty() {
+            if !sources.is_empty() && at < self.volumes.len() {
                 claimed.insert(volume.attribution(), size);
             }
         }

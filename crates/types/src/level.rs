@@ -6,7 +6,9 @@
 //! versions refuse the log.
 
 use crate::access::{AccessOrder, Action, Policy};
+use crate::claim::ClaimOrder;
 use crate::command::{Command, Operation};
+use crate::maintenance::{NO_DEADLINE, ServiceOrder};
 
 /// The level of every log that was written before there were levels.
 pub const FIRST: u32 = 1;
@@ -76,6 +78,8 @@ impl Command {
                 | AccessOrder::FinishRestore => V0_4,
                 _ => ACCESS,
             },
+            Self::Claim { order: ClaimOrder::Move { .. }, .. }
+            | Self::OrderService { order: ServiceOrder::Drain { deadline_ms: NO_DEADLINE, .. }, .. } => V0_5,
             Self::ClaimName { .. }
             | Self::Preempt(_)
             | Self::PutState { .. }

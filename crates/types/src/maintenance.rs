@@ -4,6 +4,13 @@ use crate::record::Task;
 use crate::states::MaintenanceState;
 use crate::{Agent, AgentId, ClusterTime};
 
+/// How long a drain takes unless its operator says otherwise (milliseconds).
+pub const DEFAULT_DEADLINE_MS: u64 = 600_000;
+/// Stands for the default deadline in an order, and makes the drain [wait](Drain::waits).
+pub const NO_DEADLINE: u64 = u64::MAX;
+/// `proffer-services` stores this key with a role appended if it stops that role's volume users itself, once that is safe.
+pub const GUARD_PREFIX: &str = "disruption-guard:";
+
 /// A moment by both clocks. Cluster time decides; the wall clock is what people type and read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment {
@@ -82,6 +89,8 @@ pub struct Drain {
     /// The longest time between SIGTERM and SIGKILL (milliseconds); each task's own if that is shorter.
     pub grace_max_ms: Option<u64>,
     pub then: AfterDrain,
+    /// The deadline does not apply to [guarded](GUARD_PREFIX) tasks.
+    pub waits: bool,
 }
 
 /// What happens to a drained agent.

@@ -104,7 +104,10 @@ pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, A
         Target::Volume { name, uid } => {
             // First, so that a refusal does not reveal whether the volume exists.
             seen.sight().check(needed(action), Object::Role { role: name.role(), own: false, user: None })?;
-            let volume = seen.volumes().find(|volume| volume.info.key() == (name, *uid));
+            // A copy that is made while tasks still write would lack their last changes.
+            let is_idle = seen.volume(name).is_some_and(|volume| !seen.volume_users(volume).0);
+            let copy = seen.volume_move(name).filter(|_| is_idle).map(|it| &it.copy);
+            let volume = seen.volumes().chain(copy).find(|volume| volume.info.key() == (name, *uid));
             let volume = volume.ok_or_else(|| Refused::NotFound { what: format!("volume {name}") })?;
             if seen.agent(volume.agent).is_none() {
                 return Err(Refused::NotNow {

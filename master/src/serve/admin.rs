@@ -304,7 +304,8 @@ impl AdminService for Admin {
         let response = read(move || {
             let (volumes, next) =
                 cut_by_agent(&view, &page, storage::volumes_by_agent(&view, &filter), |row| row.agent_id);
-            pb::ListVolumesResponse { view: Some(stamp(&view)), volumes, next }
+            let moves = volumes.iter().filter_map(|row| storage::moves(&view, row)).collect();
+            pb::ListVolumesResponse { view: Some(stamp(&view)), volumes, next, moves }
         });
         Ok(Response::new(response.await?))
     }

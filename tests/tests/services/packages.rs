@@ -376,3 +376,32 @@ async fn a_vip_follows_the_lead_and_no_service_can_take_it() {
     services.api.ok("DELETE", NOTES, Value::Null).await;
     reaches("service").await;
 }
+
+#[tokio::test]
+async fn a_second_drain_waits_until_the_first_agent_is_replaced() {
+    if !is_root("a_second_drain_waits_until_the_first_agent_is_replaced") {
+        return;
+    }
+    let services = Services::start(volumes::options(4), 1).await;
+    let run = async |line: String| volumes::cli(&services.cluster, &line).await;
+    let mut body = install(json!({"nodes": 3}));
+    body["package"]["plan.toml"] =
+        PLAN.replace("[pod.node]", "[pod.node]\ncaught_up = { command = ['true'] }").into();
+    services.api.ok("POST", PACKAGES, body).await;
+    let (pods, all) = (settled(&services).await["pods"].take(), good(run("agent list -q".into()).await));
+    let used = [0, 1, 2].map(|index| pods[index]["agent"].as_str().expect("an agent"));
+    let spare = all.lines().find(|it| !used.contains(it)).expect("a fourth agent");
+
+    good(run(format!("agent drain {} --wait", used[0])).await);
+    good(run(format!("agent drain {}", used[1])).await);
+    until("the cause", LIMIT, async || {
+        run(format!("agent show {}", used[1])).await.stderr.contains("waits for node-0").then_some(())
+    })
+    .await;
+    good(run(format!("volume move --from {} --to {spare}", used[0])).await);
+    let moved = detail(&services, "the second drain", |it| it["pods"][1]["task"].is_null()).await;
+    assert_eq!((&moved["pods"][0]["agent"], &moved["pods"][0]["data"]), (&json!(spare), &json!("current")));
+
+    good(run(format!("agent drain {}", used[2])).await);
+    good(run(format!("agent drain {} --force --wait", used[2])).await);
+}

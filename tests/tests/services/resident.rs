@@ -167,3 +167,21 @@ async fn wiping_takes_a_grant_on_the_role() {
         assert_eq!(reply.status, status, "{reply:?}");
     }
 }
+
+#[tokio::test]
+async fn an_instance_follows_its_volumes_off_a_drained_agent() {
+    if !is_root("an_instance_follows_its_volumes_off_a_drained_agent") {
+        return;
+    }
+    let services = Services::start(options(2), 1).await;
+    let flags = "service run db --persistent data=8MiB --persistent wal=8MiB --wait -- sh -c".split(' ');
+    let script = "printf a >> data/log; printf b >> wal/log; echo $(cat data/log wal/log); exec sleep 3600";
+    good(services.cluster.run(LIMIT, &Vec::from_iter(flags.chain([script]))).await);
+    prints(&services, &["ab"]).await;
+    let (task, agents) = (services.api.running("/db").await.remove(0), run(&services, "agent list -q").await);
+    let (from, to): (Vec<_>, Vec<_>) = agents.lines().partition(|it| task["slaveId"] == *it);
+    run(&services, &format!("agent drain {}", from[0])).await;
+    run(&services, &format!("volume move services/db.0.wal --to {}", to[0])).await;
+    prints(&services, &["aabb"]).await;
+    holds(&services, (2, 1)).await;
+}

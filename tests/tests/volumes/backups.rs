@@ -1,14 +1,16 @@
-//! `proffer volume backup` and `proffer volume restore`.
+//! `proffer volume backup`, `restore` and `move`.
 
 use std::fs;
 use std::process::Stdio;
 
 use proffer_client::{AdminClient, credentials::Credentials};
 use proffer_tests::cluster::{Cluster, until, until_true};
+use proffer_types::AgentId;
+use proffer_types::claim::MoveStep;
 use tokio::io::AsyncWriteExt;
 
 use super::roles::run_as;
-use super::{cli, cluster, create, directories, hold, refused, sh, show};
+use super::{cli, cluster, create, directories, hold, refused, sh, show, until_volume};
 use crate::access::Secured;
 use crate::{LIMIT, good, json};
 
@@ -149,4 +151,59 @@ async fn one_role_cannot_back_up_or_restore_the_volume_of_another() {
         ["backup_volume eng/pg", "restore_volume eng/pg"].into_iter().all(is_logged)
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_move_needs_room_and_outlasts_its_client_and_the_leader() {
+    let Some(mut cluster) = cluster("a_move_needs_room_and_outlasts_its_client_and_the_leader", 2).await
+    else {
+        return;
+    };
+    let from = create(&cluster, "db/pg", "").await["agent_id"].clone();
+    let agents = good(cli(&cluster, "agent list -q").await);
+    let to = agents.lines().find(|it| from != *it).expect("two agents");
+    let source = usize::from(directories(&cluster, 0).is_empty());
+    good(sh(&cluster, "db/pg", FILL).await);
+    let (original, line) =
+        (good(sh(&cluster, "db/pg", DESCRIBE).await), format!("volume move db/pg --to {to}"));
+    hold(&cluster, "db/pg", "holder").await;
+    for (amounts, cause) in [("disk:1020MiB", "16MiB free"), ("cpus:4", "CPUs or memory")] {
+        good(cli(&cluster, &format!("reservation add other {amounts} --agent {to}")).await);
+        refused(&cli(&cluster, &line).await, 6, cause);
+        good(cli(&cluster, &format!("reservation remove other --agent {to}")).await);
+    }
+    assert_eq!(show(&cluster, "db/pg").await["in_use"], true);
+
+    let step = MoveStep::Start { to: AgentId::parse(to).expect("an id").1, disk: None, force: false };
+    cluster.admin().move_volume("db/pg", &step).await.expect("it starts");
+    until_volume(&cluster, "db/pg", "in_use", false).await;
+    cluster.masters[0].kill();
+    cluster.masters[0].start();
+    cluster.ready(LIMIT).await;
+    refused(&cli(&cluster, "volume destroy db/pg --yes").await, 6, "being moved");
+    assert_eq!(json(cli(&cluster, &format!("{line} -o json")).await)["volumes"][0]["agent_id"], to);
+    assert_eq!(good(sh(&cluster, "db/pg", DESCRIBE).await), original);
+    until_true("the deletion of the original", LIMIT, || directories(&cluster, source).is_empty()).await;
+}
+
+#[tokio::test]
+async fn a_damaged_copy_does_not_replace_its_original() {
+    let Some(cluster) = cluster("a_damaged_copy_does_not_replace_its_original", 2).await else { return };
+    let from = create(&cluster, "db/pg", "").await["agent_id"].clone();
+    let agents = good(cli(&cluster, "agent list -q").await);
+    let (to, admin) = (agents.lines().find(|it| from != *it).expect("two agents"), cluster.admin());
+    good(sh(&cluster, "db/pg", "echo 1 > data/row").await);
+    good(cli(&cluster, &format!("volume backup db/pg {}", file(&cluster, "old.tar"))).await);
+    good(sh(&cluster, "db/pg", "echo 2 > data/row").await);
+    let step = MoveStep::Start { to: AgentId::parse(to).expect("an id").1, disk: None, force: false };
+    admin.move_volume("db/pg", &step).await.expect("it starts");
+    let listed = async || admin.volumes_with_moves(&Default::default()).await.expect("a list").remove(0);
+    let (mut copy, moves) = listed().await;
+    copy.uid = moves.expect("a move").copy_uid;
+    let writer = admin.restore_volume(&copy).await.expect("a leader");
+    writer.send(fs::read(file(&cluster, "old.tar")).expect("the backup").into()).await;
+    writer.finish().await.expect("restored");
+    until("the copy", LIMIT, async || listed().await.1.filter(|it| it.copied)).await;
+    refused(&cli(&cluster, &format!("volume move db/pg --to {to}")).await, 1, "differs from the original");
+    assert_eq!(good(sh(&cluster, "db/pg", "cat data/row").await), "2\n");
 }

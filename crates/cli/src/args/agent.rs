@@ -1,8 +1,11 @@
 //! The arguments of `proffer agent` and `proffer image`.
 
+use std::ffi::OsStr;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::builder::TypedValueParser;
+use clap::parser::ValueSource;
+use clap::{Arg, Args, Command, Subcommand};
 
 use crate::parse;
 
@@ -61,14 +64,47 @@ pub(crate) enum AgentVerb {
     },
 }
 
+/// `None` for the default.
+type Deadline = Option<Duration>;
+
+#[derive(Clone)]
+struct DeadlineParser;
+
+impl TypedValueParser for DeadlineParser {
+    type Value = Deadline;
+
+    fn parse_ref(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+    ) -> Result<Deadline, clap::Error> {
+        parse::duration.parse_ref(command, arg, value).map(Some)
+    }
+
+    fn parse_ref_(
+        &self,
+        command: &Command,
+        arg: Option<&Arg>,
+        value: &OsStr,
+        source: ValueSource,
+    ) -> Result<Deadline, clap::Error> {
+        Ok(self.parse_ref(command, arg, value)?.filter(|_| source != ValueSource::DefaultValue))
+    }
+}
+
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DrainArgs {
     /// Its id; may be shortened to its number.
     #[arg(value_parser = parse::id)]
     pub(crate) agent: String,
-    /// Time allowed for its tasks to stop. With `--at`: how long before that time the drain starts.
-    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = parse::duration)]
-    pub(crate) deadline: Duration,
+    /// Time allowed for its tasks to stop. With `--at`: how long before that time the drain starts. Unless you set
+    /// it, the pods of a package stay longer while its other replicas are down.
+    #[arg(long, default_value = "10m", value_name = "TIME", value_parser = DeadlineParser)]
+    pub(crate) deadline: Deadline,
+    /// Stop all its tasks now, even if that interrupts a package.
+    #[arg(long, conflicts_with_all = ["deadline", "at"])]
+    pub(crate) force: bool,
     /// Maximum grace period between SIGTERM and SIGKILL; a task with a shorter one keeps it.
     #[arg(long, value_name = "TIME", value_parser = parse::duration)]
     pub(crate) grace: Option<Duration>,

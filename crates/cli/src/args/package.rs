@@ -46,7 +46,7 @@ pub(crate) enum PackageVerb {
         /// Keep the installed version, and change only options.
         #[arg(long, conflicts_with = "from")]
         keep_version: bool,
-        /// Upgrade even if the new version does not declare that it can replace the installed one.
+        /// Upgrade even if the new version does not declare that it can replace the installed one, or a replica is stopped.
         #[arg(long)]
         force: bool,
         #[command(flatten)]

@@ -48,6 +48,13 @@ pub(crate) enum VolumeVerb {
     Backup(super::backup::BackupArgs),
     /// Create a volume from a tar file, on any agent, or fill an empty one. Never replaces data.
     Restore(super::backup::RestoreArgs),
+    /// Move volumes to another agent. Their tasks are stopped; services and packages start them again there.
+    ///
+    /// The original is deleted only after the copy has been verified. A package's pod first waits until the other replicas
+    /// can serve without it. The data passes through this command; if it ends early, the volume stays where it was.
+    #[command(after_help = "Examples:\n  proffer volume move services/postgresql/server-0 --to node4\n  \
+                            proffer volume move --from node1 --to node4")]
+    Move(MoveArgs),
     /// Make an UNCLAIMED volume usable: one that an agent has, but the masters have no record of.
     Adopt(OneCopy),
     /// Delete a volume and all its data. It must not be in use.
@@ -92,6 +99,28 @@ pub(crate) enum ReservationVerb {
         #[arg(value_parser = resources)]
         resources: Option<Resources>,
     },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MoveArgs {
+    /// The volume. The other volumes of a service's instance move with it.
+    #[arg(value_name = "ROLE/NAME", required_unless_present = "from", conflicts_with = "from")]
+    pub(crate) volume: Option<VolumeName>,
+    /// Move all volumes of this agent, one after the other.
+    #[arg(long, value_name = "AGENT", value_parser = parse::id)]
+    pub(crate) from: Option<String>,
+    /// The new agent's id or host name.
+    #[arg(long, value_name = "AGENT", value_parser = parse::id, required_unless_present = "cancel")]
+    pub(crate) to: Option<String>,
+    /// One of its --volume-disks, or "" for the disk of its work directory [default: the same name as now].
+    #[arg(long, value_name = "NAME")]
+    pub(crate) disk: Option<String>,
+    /// Stop a package's pod at once, and move even if the tasks have no room on the new agent.
+    #[arg(long)]
+    pub(crate) force: bool,
+    /// Cancel a move that is in progress.
+    #[arg(long, conflicts_with_all = ["to", "disk", "force"])]
+    pub(crate) cancel: bool,
 }
 
 #[derive(Debug, Args)]

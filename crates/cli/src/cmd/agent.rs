@@ -8,10 +8,12 @@ use proffer_client::explain::ExplainSubject;
 use proffer_client::rows::{AgentRow, TaskFilter};
 use proffer_client::volumes::VolumeFilter;
 use proffer_records::Loss;
+use proffer_types::maintenance::{DEFAULT_DEADLINE_MS, NO_DEADLINE};
 use proffer_types::states::MaintenanceState;
-use proffer_types::{AgentId, ErrorReason, TaskState};
+use proffer_types::{AgentId, ErrorReason, TaskState, level};
 
 use super::Cluster;
+use super::pod_volume::Waits;
 use crate::args::{AgentVerb, DrainArgs};
 use crate::fail::{Code, Failure};
 use crate::ids::{self, Use};
@@ -29,6 +31,9 @@ pub(crate) async fn agent(cluster: &Cluster, verb: AgentVerb, out: &Out) -> Resu
         AgentVerb::Show { agent } => {
             let id = ids::agent(cluster, &agent, Use::Read).await?;
             let row = cluster.admin.agent(id).await?;
+            if row.service == MaintenanceState::Draining {
+                Waits::default().report(cluster, |pod| pod.agent == Some(id.text(cluster.cell()))).await;
+            }
             out.show(&Agent::new(row, cluster.cell()))
         }
         AgentVerb::Explain { agent } => {
@@ -86,7 +91,12 @@ async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Fail
     let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     let id = ids::agent(cluster, &args.agent, Use::Change).await?;
     let options = DrainOptions {
-        deadline_ms: ms(args.deadline),
+        deadline_ms: match args.deadline {
+            Some(deadline) => ms(deadline).min(NO_DEADLINE - 1),
+            None if args.force => 0,
+            None if cluster.admin.cluster_version().await? < level::V0_5 => DEFAULT_DEADLINE_MS,
+            None => NO_DEADLINE,
+        },
         grace_max_ms: args.grace.map(ms),
         remove: args.gone,
         window: args.at.zip(args.length.map(ms)),
@@ -111,7 +121,7 @@ async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Fail
 /// Shows what is left until the agent is drained.
 async fn wait(cluster: &Cluster, id: AgentId, out: &Out) -> Result<(), Failure> {
     let agent = id.text(cluster.cell());
-    let mut said = String::new();
+    let (mut said, mut waits) = (String::new(), Waits::default());
     loop {
         let row = match cluster.admin.agent(id).await {
             Ok(row) => row,
@@ -130,6 +140,7 @@ async fn wait(cluster: &Cluster, id: AgentId, out: &Out) -> Result<(), Failure> 
                     tell!("{progress}; {}s until the deadline", drain.remaining_ms / 1_000);
                 }
                 said = progress;
+                waits.report(cluster, |pod| pod.agent.as_ref() == Some(&agent)).await;
             }
             (Some(MaintenanceState::Drained), _) => {
                 return report(cluster, id, out, |_, agent| format!("{agent} is drained")).await;

@@ -29,6 +29,7 @@ pub(crate) mod service;
 pub(crate) mod task;
 pub(crate) mod top;
 pub(crate) mod volume;
+mod volume_move;
 pub(crate) mod what_if;
 
 use std::io::{BufRead, IsTerminal};

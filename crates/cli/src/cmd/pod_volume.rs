@@ -1,8 +1,10 @@
 //! Recognizes the volumes of packages that do not have the live data. A replaced pod moves from `server-0` to `server-0.1`.
 
+use std::collections::BTreeSet;
+
 use proffer_client::volumes::VolumeFilter;
 use proffer_packages::plan::PodId;
-use proffer_packages::plan::records::{Detail, PodData, State, Summary};
+use proffer_packages::plan::records::{Detail, Pod, PodData, State, Summary};
 use proffer_records::Volume;
 use proffer_types::volume::{VolumeName, VolumeState};
 use serde::de::DeserializeOwned;
@@ -68,6 +70,31 @@ async fn installation(cluster: &Cluster, role: &str) -> Option<Detail> {
     let all: Vec<Summary> = api::items(get(cluster, "packages").await?, "packages").ok()?;
     let own = all.into_iter().find(|it| it.role == role && it.state == State::Installed)?;
     get(cluster, &format!("packages/{}", own.name)).await
+}
+
+/// Says why pods that a drain or a move wants to stop still run, each reason once.
+#[derive(Default)]
+pub(super) struct Waits(BTreeSet<String>);
+
+impl Waits {
+    pub(super) async fn report(
+        &mut self,
+        cluster: &Cluster,
+        is_affected: impl Fn(&Pod) -> bool,
+    ) -> Option<()> {
+        let all: Vec<Summary> = api::items(get(cluster, "packages").await?, "packages").ok()?;
+        for summary in all.iter().filter(|it| !it.settled && !cluster.quiet) {
+            let detail: Detail = get(cluster, &format!("packages/{}", summary.name)).await?;
+            for pod in detail.pods.iter().filter(|pod| pod.task.is_some() && is_affected(pod)) {
+                let line =
+                    pod.waiting.as_ref().map(|why| clean(&format!("{} {}: {why}", summary.name, pod.name)));
+                if let Some(line) = line.filter(|line| self.0.insert(line.clone())) {
+                    tell!("{line}");
+                }
+            }
+        }
+        Some(())
+    }
 }
 
 /// Does not retry, because volumes must be manageable while `proffer-services` is down.

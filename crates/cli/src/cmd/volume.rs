@@ -36,7 +36,7 @@ pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Re
         | VolumeVerb::Destroy { copy: OneCopy { volume, .. }, .. } => {
             pod_volume::check(cluster, volume, true).await?
         }
-        VolumeVerb::List(_) => {}
+        VolumeVerb::List(_) | VolumeVerb::Move(_) => {}
     }
     match verb {
         VolumeVerb::List(given) => {
@@ -72,6 +72,7 @@ pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Re
         }
         VolumeVerb::Backup(args) => super::backup::back_up(cluster, args, out).await,
         VolumeVerb::Restore(args) => super::backup::restore(cluster, args, out).await,
+        VolumeVerb::Move(args) => Box::pin(super::volume_move::run(cluster, &args, out)).await,
         VolumeVerb::Adopt(copy) => {
             let agent_id = match copy.agent {
                 Some(_) => choose(cluster, &copy).await?.row.agent_id,
@@ -88,7 +89,7 @@ pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Re
 }
 
 /// A refusal of the masters names the operation itself, so the SDK's name for it is left out.
-fn refusal(error: Error) -> Failure {
+pub(super) fn refusal(error: Error) -> Failure {
     let own = error.refused().map(ToString::to_string).filter(|text| text.starts_with("cannot "));
     let failure = Failure::from(error);
     Failure { what: own.unwrap_or(failure.what), ..failure }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use proffer_allocator::Event;
 use proffer_registry::Registry;
 use proffer_types::call::{ConnectionId, ReplyId};
-use proffer_types::claim::ClaimOrder;
+use proffer_types::claim::{ClaimOrder, MoveStep};
 use proffer_types::command::{AdminId, Command, Refusal, Rejection};
 use proffer_types::event::{AgentOrder, Refused};
 use proffer_types::volume::{PersistentVolume, VolumeReport, check_labels};
-use proffer_types::{Action, AgentId, Caller, ClusterTime, Object, Resources, Sight, features, level};
+use proffer_types::{
+    Action, AgentId, Caller, ClusterTime, Object, Resources, Sight, VolumeName, features, level,
+};
 
 use crate::{Broker, Effect, LiveOffer, Then, Waiting, grant};
 
@@ -126,7 +128,7 @@ impl Broker {
             .agent(agent)
             .filter(|record| record.info.features.contains(features::PERSISTENT_VOLUMES));
         if let (Some(record), Some(connection)) = (record, self.agent_connection(agent)) {
-            let records = record.claims.volumes.iter().filter_map(PersistentVolume::record).collect();
+            let records = record.claims.with_copies().filter_map(PersistentVolume::record).collect();
             self.effects.push(Effect::ToAgent { connection, order: AgentOrder::Volumes(records) });
         }
     }
@@ -148,6 +150,9 @@ impl Broker {
         self.rescind_all(outdated);
         self.tell(Event::AgentChanged { agent, total: record.total().into_owned() });
         self.send_volumes(registry, agent);
+        if !record.claims.incoming.is_empty() {
+            self.arm_service(registry, agent);
+        }
         // The same report can mean something else now, such as for an adopted volume whose data is incomplete.
         self.propose_report(registry, agent);
     }
@@ -178,8 +183,12 @@ fn explain(registry: &Registry, sight: &Sight, order: &ClaimOrder, refusal: Refu
     let volume = match order {
         O::Create { volume, .. } => registry.volume(&volume.name),
         O::Grow { name, .. } | O::Destroy { name, .. } | O::Adopt { name, .. } => registry.volume(name),
+        O::Move { name, step } => return explain_move(registry, name, step, refusal),
         O::Reserve { .. } | O::Unreserve { .. } => None,
     };
+    if let Some(name) = volume.map(|it| &it.info.name).filter(|name| registry.volume_move(name).is_some()) {
+        return Some(format!("it is being moved: wait, or run `proffer volume move {name} --cancel`"));
+    }
     Some(match (refusal, order) {
         (Refusal::InUse, O::Unreserve { .. }) => {
             "tasks or volumes are using it: stop the tasks and destroy the volumes, or name only idle amounts".into()
@@ -246,6 +255,37 @@ fn explain(registry: &Registry, sight: &Sight, order: &ClaimOrder, refusal: Refu
             format!("it has {size}, and the new size must be between that and 8EiB")
         }
         (Refusal::InvalidOperation, _) => "several volumes have this name: choose one with --agent".into(),
+        _ => return None,
+    })
+}
+
+fn explain_move(registry: &Registry, name: &VolumeName, step: &MoveStep, refusal: Refusal) -> Option<String> {
+    let (volume, is_moving) = (registry.volume(name)?, registry.volume_move(name).is_some());
+    Some(match (refusal, step) {
+        (Refusal::UnknownVolume, _) => {
+            "there is no such move: it has ended, was cancelled or has expired".into()
+        }
+        (Refusal::VolumeExists, _) if is_moving => {
+            format!("it is being moved elsewhere: wait, or run `proffer volume move {name} --cancel`")
+        }
+        (Refusal::VolumeExists, MoveStep::Start { to, .. }) => {
+            let state = registry.agent(*to)?.claims.named(name).next()?.state;
+            format!("that agent has a {state} volume with this name: see `proffer volume list`")
+        }
+        (Refusal::VolumeUnavailable, MoveStep::Commit(_)) if volume.is_usable() => {
+            "the copy is incomplete".into()
+        }
+        (Refusal::VolumeUnavailable, _) => format!("it is {}", volume.state),
+        (Refusal::AgentUnavailable, _) => {
+            "both agents must be connected, and the new one must take tasks: see `proffer agent list`".into()
+        }
+        (Refusal::NoRoom, _) => {
+            let size = proffer_types::resources::bytes(volume.info.bytes);
+            format!("the new agent has no such disk with {size} free: see `proffer agent show`")
+        }
+        (Refusal::NotOffered, _) => {
+            "the new agent lacks the CPUs or memory for its tasks: choose another one, or add --force".into()
+        }
         _ => return None,
     })
 }

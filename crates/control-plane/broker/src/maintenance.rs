@@ -7,8 +7,8 @@ use proffer_registry::Registry;
 use proffer_types::call::{ConnectionId, ReplyId};
 use proffer_types::command::{AdminId, Command, Rejection};
 use proffer_types::event::{FrameworkEvent, Refused};
-use proffer_types::maintenance::ServiceOrder;
-use proffer_types::{AgentId, AgentState, Caller, ClusterTime, FrameworkId};
+use proffer_types::maintenance::{DEFAULT_DEADLINE_MS, NO_DEADLINE, ServiceOrder};
+use proffer_types::{AgentId, AgentState, Caller, ClusterTime, FrameworkId, level};
 
 use crate::timers::Timer;
 use crate::{Broker, Effect};
@@ -20,8 +20,13 @@ impl Broker {
         caller: Caller,
         reply: Option<ReplyId>,
         call: AdminId,
-        (agent, order): (AgentId, ServiceOrder),
+        (agent, mut order): (AgentId, ServiceOrder),
     ) {
+        if let ServiceOrder::Drain { deadline_ms: deadline_ms @ NO_DEADLINE, .. } = &mut order
+            && registry.level() < level::V0_5
+        {
+            *deadline_ms = DEFAULT_DEADLINE_MS;
+        }
         // What was executed already has its answer.
         let is_new = registry.admin_answer(call.request).is_none();
         let removes = matches!(order, ServiceOrder::Remove { .. });

@@ -73,7 +73,14 @@ impl Registry {
         self.meta.recovered_at = Some(self.meta.time);
         for agent in self.agents().map(|agent| agent.id).collect::<Vec<_>>() {
             if let Some(record) = self.agents.get_mut(&agent) {
-                Arc::make_mut(&mut record.claims).unreported = true;
+                let claims = Arc::make_mut(&mut record.claims);
+                claims.unreported = true;
+                // The move may have been committed since, so its expiry must not delete the copy.
+                for name in std::mem::take(&mut claims.incoming).into_iter().map(|it| it.copy.info.name) {
+                    if claims.named(&name).next().is_none() {
+                        self.index.volumes.remove(&(name, agent));
+                    }
+                }
             }
         }
         self

@@ -7,8 +7,9 @@ use proffer_types::access::NodeRole;
 use proffer_types::agent::holdings_digest;
 use proffer_types::command::Answer;
 use proffer_types::event::Group;
+use proffer_types::framework::SERVICES_NAME;
 use proffer_types::level;
-use proffer_types::maintenance::{AfterDrain, GoneAgent, Window};
+use proffer_types::maintenance::{AfterDrain, Drain, GUARD_PREFIX, GoneAgent, Window};
 use proffer_types::record::{Task, TaskSpec};
 use proffer_types::snapshot::Meta;
 use proffer_types::volume::{PersistentVolume, VolumeName};
@@ -275,11 +276,26 @@ impl Registry {
         let kill = match &record.service {
             AgentService::Draining(drain) => {
                 let left = |task: &&Task| task.kill.is_none_or(|kill| kill.grace_ms > drain.grace_ms(task));
-                self.launches_on_agent(agent).filter(left).map(|task| drain.kills_at(task)).min()
+                self.launches_on_agent(agent)
+                    .filter(left)
+                    .filter_map(|task| self.drain_kills_at(drain, task))
+                    .min()
             }
             _ => None,
         };
-        window.into_iter().chain(returns).chain(kill).min()
+        let moves = record.claims.incoming.iter().map(|it| it.expires);
+        window.into_iter().chain(returns).chain(kill).chain(moves).min()
+    }
+
+    pub(crate) fn drain_kills_at(&self, drain: &Drain, task: &Task) -> Option<ClusterTime> {
+        (!(drain.waits && self.is_guarded(task))).then(|| drain.kills_at(task))
+    }
+
+    /// Whether drains and moves leave it to `proffer-services` to stop this task.
+    pub(crate) fn is_guarded(&self, task: &Task) -> bool {
+        !task.spec.container.persistent.is_empty()
+            && self.name_owner(SERVICES_NAME) == Some(task.framework)
+            && self.store(task.framework).get(&format!("{GUARD_PREFIX}{}", task.role)).is_some()
     }
 
     /// The agent that registered with this instance id.

@@ -4,19 +4,23 @@
 //! link is followed, and an entry is described by what was opened. `tar::Builder` does neither, and writes a damaged archive if
 //! a file shrinks. Sockets and devices are left out.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::CStr;
 use std::fs::File;
 use std::io::{self, Read, Seek, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::FileExt;
 
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, SeekFrom, Stat};
 use rustix::io::Errno;
+use sha2::{Digest, Sha256};
 use tar::{EntryType, Header};
 
 use crate::unpack::{Attributes, DEPTH_MAX, EXTENTS_MAX, PATH_BYTES_MAX, attributes};
 
 const BLOCK: usize = 512;
+const HASHED_BYTES: u64 = 64 << 10;
+const HASHED_PER_FLUSH: u64 = 4_096;
 /// Of the paths that are remembered until all other names of their files have been seen.
 const LINK_BYTES_MAX: usize = 256 << 20;
 /// What remembering a path takes besides its bytes.
@@ -51,9 +55,23 @@ pub struct BackupError {
 /// # Errors
 /// If a file cannot be read or `output` fails. Also for a tree that [`restore`](crate::restore) would refuse.
 pub fn back_up(root: OwnedFd, comment: &str, output: impl Write) -> Result<Totals, BackupError> {
+    pack(&root, comment, output, false)
+}
+
+/// Writes the names, owners, modes, attributes and checksums of everything in `root`. The result does not depend on the file
+/// system's order of names, its holes or the precision of its times.
+///
+/// # Errors
+/// As for [`back_up`], and if a file has an ACL, which a copy would lack.
+pub fn manifest(root: OwnedFd, output: impl Write) -> Result<Totals, BackupError> {
+    pack(&root, "", output, true)
+}
+
+fn pack(root: &OwnedFd, comment: &str, output: impl Write, is_manifest: bool) -> Result<Totals, BackupError> {
     let (links, totals) = (HashMap::new(), Totals::default());
-    let mut packer = Packer { output, path: b".".to_vec(), links, link_bytes: 0, totals };
-    match packer.all(&root, comment) {
+    let mut packer =
+        Packer { output, path: b".".to_vec(), links, link_bytes: 0, totals, is_manifest, hashed: 0 };
+    match packer.all(root, comment) {
         Ok(()) => Ok(packer.totals),
         Err(source) => Err(BackupError {
             path: String::from_utf8_lossy(&packer.path).chars().take(200).collect(),
@@ -70,6 +88,9 @@ struct Packer<W> {
     links: HashMap<(u64, u64), (Vec<u8>, u64)>,
     link_bytes: usize,
     totals: Totals,
+    is_manifest: bool,
+    /// The number of blocks in the manifest's checksums.
+    hashed: u64,
 }
 
 impl<W: Write> Packer<W> {
@@ -89,7 +110,13 @@ impl<W: Write> Packer<W> {
         self.header(EntryType::Directory, &rustix::fs::fstat(directory)?, 0, records)?;
         self.totals.count(0);
         let length = self.path.len();
-        for entry in Dir::read_from(directory)? {
+        let (mut entries, mut sorted) = (Dir::read_from(directory)?.fuse(), Vec::new());
+        if self.is_manifest {
+            refuse_acl(directory)?;
+            sorted = entries.by_ref().collect::<Result<_, _>>()?;
+            sorted.sort_unstable_by(|a, b| a.file_name().cmp(b.file_name()));
+        }
+        for entry in sorted.into_iter().map(Ok).chain(entries) {
             let entry = entry?;
             let name = entry.file_name();
             if !matches!(name.to_bytes(), b"." | b"..") {
@@ -148,6 +175,10 @@ impl<W: Write> Packer<W> {
         let bytes = stat.st_size.cast_unsigned();
         self.totals.count(bytes);
         let mut records = attribute_records(&attributes(&file)?);
+        if self.is_manifest {
+            self.header(EntryType::Regular, stat, bytes, records)?;
+            return self.checksum(&file, stat);
+        }
         let (mut extents, mut map) = (vec![(0, bytes)], Vec::new());
         if let Some(sparse) = sparse_extents(&file, stat)? {
             // GNU's format 1.0: the data begins with a list of the extents.
@@ -169,6 +200,35 @@ impl<W: Write> Packer<W> {
             io::copy(&mut (&file).chain(io::repeat(0)).take(length), &mut self.output)?;
         }
         self.pad(stored)
+    }
+
+    /// Hashes the blocks that are not all zeroes, with their offsets.
+    fn checksum(&mut self, file: &File, stat: &Stat) -> io::Result<()> {
+        refuse_acl(file)?;
+        // What counts is on the disk, not in the cache.
+        _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+        let bytes = stat.st_size.cast_unsigned();
+        let (mut hasher, mut at) = (Sha256::new(), 0);
+        let mut buffer = vec![0; bytes.min(HASHED_BYTES) as usize];
+        for (offset, length) in sparse_extents(file, stat)?.unwrap_or_else(|| vec![(0, bytes)]) {
+            at = at.max(offset - offset % HASHED_BYTES);
+            while at < offset + length {
+                let block = &mut buffer[..(bytes - at).min(HASHED_BYTES) as usize];
+                file.read_exact_at(block, at)?;
+                if block.iter().any(|byte| *byte != 0) {
+                    hasher.update(at.to_le_bytes());
+                    hasher.update(&block);
+                    self.hashed += 1;
+                    // So that a reader that has left is noticed.
+                    if self.hashed.is_multiple_of(HASHED_PER_FLUSH) {
+                        self.output.write_all(&hasher.finalize_reset())?;
+                        self.output.flush()?;
+                    }
+                }
+                at += HASHED_BYTES;
+            }
+        }
+        self.output.write_all(&hasher.finalize())
     }
 
     /// The name under which a file with several hard links is in the archive already.
@@ -212,6 +272,10 @@ impl<W: Write> Packer<W> {
         more: Vec<u8>,
         target: &[u8],
     ) -> io::Result<()> {
+        if self.is_manifest {
+            let facts = format!("{kind:?} {:o} {} {} {bytes}", stat.st_mode, stat.st_uid, stat.st_gid);
+            return self.output.write_all(&[record(facts.as_bytes(), &self.path), more].concat());
+        }
         let nanoseconds = i128::from(stat.st_mtime) * 1_000_000_000 + i128::from(stat.st_mtime_nsec);
         let (sign, size) = (if nanoseconds < 0 { "-" } else { "" }, nanoseconds.unsigned_abs());
         let mtime = format!("{sign}{}.{:09}", size / 1_000_000_000, size % 1_000_000_000);
@@ -237,6 +301,14 @@ impl<W: Write> Packer<W> {
 
     fn pad(&mut self, bytes: u64) -> io::Result<()> {
         self.output.write_all(&[0; BLOCK][..(bytes.wrapping_neg() % BLOCK as u64) as usize])
+    }
+}
+
+fn refuse_acl(file: impl AsFd) -> io::Result<()> {
+    let has = |name| rustix::fs::fgetxattr(&file, name, &mut [0u8; 0][..]).is_ok_and(|length| length > 0);
+    match has("system.posix_acl_access") || has("system.posix_acl_default") {
+        true => Err(io::Error::other("it has an ACL, which a copy would lack; remove it with `setfacl -b`")),
+        false => Ok(()),
     }
 }
 
@@ -267,8 +339,11 @@ fn record(key: &[u8], value: &[u8]) -> Vec<u8> {
 
 fn attribute_records(attributes: &Attributes) -> Vec<u8> {
     // A key ends at its first `=`.
-    let usable = attributes.iter().filter(|(name, _)| !name.contains(&b'='));
-    usable.flat_map(|(name, value)| record(&[b"SCHILY.xattr.", &name[..]].concat(), value)).collect()
+    let usable = BTreeSet::from_iter(attributes.iter().filter(|(name, _)| !name.contains(&b'=')));
+    usable
+        .into_iter()
+        .flat_map(|(name, value)| record(&[b"SCHILY.xattr.", &name[..]].concat(), value))
+        .collect()
 }
 
 /// The offsets and lengths of a file's data, if it has holes.

@@ -61,7 +61,7 @@ mod tests;
 mod unpack;
 mod worker;
 
-pub use backup::{BackupError, Totals, back_up};
+pub use backup::{BackupError, Totals, back_up, manifest};
 pub use config::{Config, Overrides, Process, ProcessError};
 pub use digest::{Digest, DigestError};
 pub use downloads::{DownloadError, DownloadOptions, Downloads, PrunedDownloads, Wanted, download_process};

@@ -198,7 +198,8 @@ impl Engine {
         let now = now_ms();
         let mut settled = std::mem::take(&mut self.unacknowledged);
         for installation in Vec::from_iter(self.state.installations.values().cloned()) {
-            if let Err(error) = self.save(&installation, now, false).await? {
+            let relinked = installation.relinked(self.state.installations.values().map(Arc::as_ref));
+            if let Err(error) = self.save(relinked.as_ref().unwrap_or(&installation), now, false).await? {
                 warn!(package = installation.name, %error, "cannot store the state of a package");
                 self.unacknowledged.extend(settled.extract_if(.., |(name, _)| *name == installation.name));
             }
@@ -216,7 +217,7 @@ impl Engine {
             self.publish();
             reply(result);
         }
-        self.records.put_vips(&self.state.installations).await?;
+        self.records.publish(&self.state.installations).await?;
         self.publish();
 
         let decide =

@@ -8,6 +8,7 @@ use proffer_client::sealed::{Sealed, role_of};
 use proffer_packages::plan::Installation;
 use proffer_types::Role;
 use proffer_types::discovery::FloatingVip;
+use proffer_types::maintenance::GUARD_PREFIX;
 use proffer_types::team::team_of;
 
 use super::{Error, Store, decode, encode, record, unreadable};
@@ -22,13 +23,13 @@ pub(crate) struct PackageRecords {
     /// The records that are not encrypted.
     plain: BTreeSet<String>,
     asked_ms: u64,
-    /// The keys and values of the floating VIPs.
-    vips: BTreeMap<String, Vec<u8>>,
+    /// The keys and values that the masters read.
+    published: BTreeMap<String, Vec<u8>>,
 }
 
 impl PackageRecords {
     pub(crate) fn new(store: &Store) -> Self {
-        Self { store: store.clone(), plain: BTreeSet::new(), asked_ms: 0, vips: BTreeMap::new() }
+        Self { store: store.clone(), plain: BTreeSet::new(), asked_ms: 0, published: BTreeMap::new() }
     }
 
     pub(crate) async fn load(&mut self) -> Result<BTreeMap<String, Arc<Installation>>, Error> {
@@ -45,26 +46,29 @@ impl PackageRecords {
             self.plain.extend(is_plain.then(|| installation.name.clone()));
             installations.insert(installation.name.clone(), Arc::new(installation));
         }
-        self.vips
-            .extend(handle.get_state(FloatingVip::PREFIX).await?.into_iter().map(|it| (it.key, it.value)));
+        for prefix in [FloatingVip::PREFIX, GUARD_PREFIX] {
+            self.published.extend(handle.get_state(prefix).await?.into_iter().map(|it| (it.key, it.value)));
+        }
         Ok(installations)
     }
 
-    /// Tells the masters which tasks lead. They cannot read the installations.
-    pub(crate) async fn put_vips(
+    /// Tells the masters which tasks lead, and which they must leave running. They cannot read the installations.
+    pub(crate) async fn publish(
         &mut self,
         installations: &BTreeMap<String, Arc<Installation>>,
     ) -> Result<(), Error> {
-        let vips = BTreeMap::from_iter(
-            installations.values().flat_map(|it| it.floating_vips()).map(|it| it.to_state()),
-        );
-        let changed = BTreeSet::from_iter(
-            vips.keys().chain(self.vips.keys()).filter(|key| vips.get(*key) != self.vips.get(*key)),
-        );
-        let writes = changed.into_iter().map(|key| (key.clone(), vips.get(key).cloned())).collect();
+        let vips = installations.values().flat_map(|it| it.floating_vips()).map(|it| it.to_state());
+        let guarded = installations.values().filter(|it| !it.is_uninstalled());
+        let guards = guarded.map(|it| (format!("{GUARD_PREFIX}{}", it.role), vec![1]));
+        let (old, new) = (&self.published, BTreeMap::from_iter(vips.chain(guards)));
+        let changed =
+            BTreeSet::from_iter(new.keys().chain(old.keys()).filter(|key| new.get(*key) != old.get(*key)));
+        let writes = changed.into_iter().map(|key| (key.clone(), new.get(key).cloned())).collect();
         match self.store.put_plain(writes).await {
-            Ok(()) => self.vips = vips,
-            Err(error @ Error::Refused(_)) => tracing::warn!(%error, "cannot store the VIPs of packages"),
+            Ok(()) => self.published = new,
+            Err(error @ Error::Refused(_)) => {
+                tracing::warn!(%error, "cannot store the VIPs and guards of packages")
+            }
             Err(error) => return Err(error),
         }
         Ok(())

@@ -150,7 +150,12 @@ pub fn agent(frame: &Frame, data: &AgentPage) -> Page {
 fn service(agent: &Agent) -> Vec<String> {
     let mut said = Vec::new();
     if let Some(drain) = &agent.drain {
-        if agent.service == MaintenanceState::Draining {
+        if agent.service == MaintenanceState::Draining && drain.remaining_ms == 0 {
+            let tasks = things(agent.live_tasks, "task");
+            said.push(format!(
+                "Draining: waiting for {tasks} to stop. A package's page says what its pods wait for."
+            ));
+        } else if agent.service == MaintenanceState::Draining {
             let tasks = things(agent.live_tasks, "task");
             let left = span(drain.remaining_ms);
             said.push(format!(

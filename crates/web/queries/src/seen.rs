@@ -233,6 +233,11 @@ impl Seen {
         self.registry.volume(name).filter(|_| self.sight.sees_volumes(name.role()))
     }
 
+    /// The move of a volume that may be viewed.
+    pub fn volume_move(&self, name: &VolumeName) -> Option<&proffer_types::claim::Move> {
+        self.registry.volume_move(name).filter(|_| self.sight.sees_volumes(name.role()))
+    }
+
     /// The volumes that may be viewed, by name.
     pub fn volumes(&self) -> impl Iterator<Item = &PersistentVolume> + '_ {
         self.registry.volumes().filter(|volume| self.sight.sees_volumes(volume.info.name.role()))

@@ -63,6 +63,10 @@ pub fn volume(view: &View, volume: &PersistentVolume) -> pb::Volume {
     let role = Object::Role { role: info.name.role(), own: true, user: None };
     let is_trusted = registry.sight().rights().allow(Action::ChangeVolumes, role);
     let is_shown = |(key, _): &(&String, &String)| is_trusted || !key.starts_with(SECRET_LABELS);
+    let moving = registry.volume_move(&info.name).filter(|it| it.source_uid == info.uid);
+    let moving = moving.and_then(|it| registry.agent(it.copy.agent));
+    let moving = moving
+        .map(|to| format!("it is being moved to {}; no task can start on it meanwhile", to.info.hostname));
     pb::Volume {
         name: info.name.to_string(),
         uid: info.uid,
@@ -71,7 +75,7 @@ pub fn volume(view: &View, volume: &PersistentVolume) -> pb::Volume {
         hostname: hostname.cloned().unwrap_or_default(),
         agent_connected: view.connected.contains(&volume.agent),
         state: volume.state.name().into(),
-        message: report.map(|report| report.problem.clone()).unwrap_or_default(),
+        message: moving.or_else(|| report.map(|report| report.problem.clone())).unwrap_or_default(),
         size_bytes: info.bytes,
         used_bytes: measured.and_then(|report| report.used_bytes),
         size_enforced: measured.map(|report| report.enforced),
@@ -92,6 +96,17 @@ pub fn volume(view: &View, volume: &PersistentVolume) -> pb::Volume {
             .collect(),
         created_ms: volume.created_wall_ms,
     }
+}
+
+/// The uid and the moves of a volume, if it was or is being moved.
+pub fn moves(view: &View, row: &pb::Volume) -> Option<(u64, pb::VolumeMove)> {
+    let first = view.registry.agent(AgentId(row.agent_id))?.claims.first_uids.get(&row.uid);
+    let current = view.registry.volume_move(&row.name.parse().ok()?).filter(|it| it.source_uid == row.uid);
+    let mut moves = pb::VolumeMove::default();
+    moves.first_uid = first.copied().or_else(|| current.map(|it| it.source_uid))?;
+    (moves.copy_uid, moves.copied) =
+        current.map(|it| (it.copy.info.uid, it.copy.is_usable())).unwrap_or_default();
+    Some((row.uid, moves))
 }
 
 /// All reservations, by agent and role.

@@ -234,10 +234,8 @@ pub fn affected(volumes: &[Volume], loss: Loss) -> Vec<String> {
     };
     let mut lines = vec![match loss {
         Loss::Drain => format!(
-            "The agent has {count}. Volumes do not move: tasks that need one cannot run until the agent is reactivated. \
-             To move a volume, use `proffer volume backup` and `restore`. If one belongs to a synchronous pair, such as \
-             PostgreSQL with two servers, commits wait until you run `proffer agent reactivate AGENT` or \
-             `proffer package pod NAME replace TYPE INDEX`."
+            "The agent has {count}. Volumes do not move by themselves: tasks that need one cannot run until the agent is \
+             reactivated, or you run `proffer volume move --from AGENT --to AGENT`."
         ),
         Loss::Gone => format!(
             "The agent has {count}, which will be LOST. Tasks that need a lost volume cannot run until you restore a \

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proffer_types::call::Call;
 use proffer_types::command::AdminId;
 use proffer_types::limits::{DURATION_MAX_MS, PAGE_ROWS_MAX};
-use proffer_types::maintenance::ServiceOrder;
+use proffer_types::maintenance::{DEFAULT_DEADLINE_MS, NO_DEADLINE, ServiceOrder};
 use proffer_types::resources::Resources;
 use proffer_types::{AgentId, AgentService, ClusterTime, FrameworkId, MasterId, TaskId};
 
@@ -140,7 +140,11 @@ pub fn admin_call(call: Option<pb::AdminCall>) -> Result<AdminId, Malformed> {
 /// An operator has an agent's tasks leave, now or at a planned time.
 pub fn drain_agent(request: pb::DrainAgentRequest) -> Result<Call, Malformed> {
     parse(|problems| {
-        let deadline_ms = duration(request.deadline_ms, ROOT.field("deadline_ms"), problems);
+        let deadline_ms = match request.deadline_ms {
+            NO_DEADLINE if request.window.is_some() => Some(DEFAULT_DEADLINE_MS),
+            NO_DEADLINE => Some(NO_DEADLINE),
+            given => duration(given, ROOT.field("deadline_ms"), problems),
+        };
         let grace_max_ms = kill_grace(request.grace_max_ms, ROOT.field("grace_max_ms"), problems);
         let planned = request.window.map(|window| {
             let at = ROOT.field("window");

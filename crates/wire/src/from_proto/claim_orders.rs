@@ -36,6 +36,17 @@ pub fn adopt_volume(request: pb::AdoptVolumeRequest) -> Result<Call, Malformed> 
     claim(call, |problems| Some(ClaimOrder::Adopt { name: volume(&name, problems)?, agent: agent(agent_id) }))
 }
 
+/// An operator takes a step of moving a volume.
+pub fn move_volume(request: pb::MoveVolumeRequest) -> Result<Call, Malformed> {
+    let pb::MoveVolumeRequest { call, name, step } = request;
+    claim(call, |problems| {
+        Some(ClaimOrder::Move {
+            name: volume(&name, problems)?,
+            step: super::volumes::move_step(step, &ROOT, problems)?,
+        })
+    })
+}
+
 /// An operator destroys a volume.
 pub fn destroy_volume(request: pb::DestroyVolumeRequest) -> Result<Call, Malformed> {
     let pb::DestroyVolumeRequest { call, name, agent_id } = request;

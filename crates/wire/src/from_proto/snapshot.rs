@@ -148,6 +148,8 @@ fn agent(given: pb::Agent, at: &Path<'_>, problems: &mut Problems) -> Option<Age
         reservations: reservations.into_iter().collect(),
         volumes: each(given.volumes, at, "volumes", problems, volumes::stored)?,
         unreported: given.unreported,
+        incoming: each(given.incoming, at, "incoming", problems, volumes::incoming)?,
+        first_uids: given.first_uids,
     };
     Some(Agent {
         claims: claims.into(),
@@ -199,6 +201,7 @@ fn drain(given: pb::Drain, at: &Path<'_>, problems: &mut Problems) -> Option<Dra
         since: moment(given.since, at.field("since"), problems)?,
         deadline: moment(given.deadline, at.field("deadline"), problems)?,
         grace_max_ms: given.grace_max_ms,
+        waits: given.waits,
         then: match (given.returns, given.remove) {
             (None, false) => AfterDrain::Stay,
             (returns @ Some(_), false) => AfterDrain::Return(moment(returns, at.field("returns"), problems)?),

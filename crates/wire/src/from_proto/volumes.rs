@@ -1,13 +1,13 @@
 //! Reservations and persistent volumes. The registry checks sizes and the labels of requests.
 
-use proffer_types::claim::{ClaimOrder, Conversion, Reservation};
+use proffer_types::claim::{ClaimOrder, Conversion, Move, MoveStep, Reservation};
 use proffer_types::limits::{MESSAGE_BYTES_MAX, REPORTED_VOLUMES_MAX};
 use proffer_types::resources::AMOUNT_MAX;
 use proffer_types::volume::{
     Mount, NewVolume, PersistentVolume, VolumeCondition, VolumeGoal, VolumeInfo, VolumeRecord, VolumeReport,
     VolumeState, check_component, check_labels,
 };
-use proffer_types::{AgentId, Attribution, FrameworkId, VolumeName};
+use proffer_types::{AgentId, Attribution, ClusterTime, FrameworkId, VolumeName};
 
 use super::records::{self, each, there};
 use super::resources::{Attributions, attribution, resources};
@@ -127,6 +127,10 @@ pub(crate) fn claim_order(
         Some(Order::Destroy(given)) => {
             ClaimOrder::Destroy { name: name(&given.name, problems)?, agent: given.agent_id.map(AgentId) }
         }
+        Some(Order::Move(given)) => ClaimOrder::Move {
+            name: name(&given.name, problems)?,
+            step: move_step(given.step, at, problems)?,
+        },
         Some(Order::Adopt(given)) => {
             ClaimOrder::Adopt { name: name(&given.name, problems)?, agent: given.agent_id.map(AgentId) }
         }
@@ -206,4 +210,26 @@ pub(super) fn stored(
         creator: given.creator.map(FrameworkId),
         created_wall_ms: given.created_wall_ms,
     })
+}
+
+pub(super) fn move_step(
+    given: Option<pb::MoveStep>,
+    at: &Path<'_>,
+    problems: &mut Problems,
+) -> Option<MoveStep> {
+    use pb::move_step::{Start, Step};
+    Some(match there(given.and_then(|it| it.step), at.field("step"), problems)? {
+        Step::Start(Start { agent_id, disk, force }) => {
+            MoveStep::Start { to: AgentId(agent_id), disk, force }
+        }
+        Step::Renew(uid) => MoveStep::Renew(uid),
+        Step::Commit(uid) => MoveStep::Commit(uid),
+        Step::Cancel(uid) => MoveStep::Cancel((uid > 0).then_some(uid)),
+    })
+}
+
+pub(super) fn incoming(given: log::VolumeMove, at: &Path<'_>, problems: &mut Problems) -> Option<Move> {
+    let log::VolumeMove { copy, source_uid, expires_ms, cpus_milli, mem_bytes } = given;
+    let copy = stored(there(copy, at.field("copy"), problems)?, at, problems)?;
+    Some(Move { copy, source_uid, expires: ClusterTime(expires_ms), cpus_milli, mem_bytes })
 }

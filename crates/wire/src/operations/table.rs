@@ -1,14 +1,13 @@
 //! The table. A method without a row does not exist for clients.
 
+use proffer_types::claim::MoveStep;
 use proffer_types::level::{FIRST, V0_3, V0_4, V0_5};
+use proffer_types::maintenance::NO_DEADLINE;
 
 use super::Kind::{Agent, Boolean, Integer, Labels, Number, Text, Time};
 use super::rpcs;
 use crate::admin::v1 as pb;
 use crate::from_proto;
-
-/// How long an agent's tasks have to leave unless a REST request specifies it (milliseconds).
-const DRAIN_DEADLINE_MS: u64 = 600_000;
 
 rpcs! {
     // `Rpc: permission, class, flags`, with `= Method` after a name that is not the method's.
@@ -129,14 +128,14 @@ rpcs! {
         DrainAgent(DrainAgentRequest, DrainAgentResponse) = drain_agent: ChangeAgents, Write, 2, "drain an agent";
         "/api/v1/agents/{agent}/drain" "drainAgent" "Drain an agent, now or for a maintenance window" {
             deadline_ms: Integer "Time until the remaining tasks are killed. With `begins_at`: how long before that time \
-                the drain starts [default: 600000]",
+                the drain starts [default: 600000, but the pods of packages stay while their systems depend on them]",
             grace_max_ms: Integer "Maximum grace period between SIGTERM and SIGKILL; tasks with a shorter one keep theirs",
             remove: Boolean "Decommission the node: remove the agent once it is drained and disconnected",
             begins_at: Time "Start of the maintenance window, in RFC 3339 [default: the deadline]",
             length_ms: Integer "Length of the maintenance window, after which the agent is reactivated",
         } => |given| {
             agent_id: given.need("agent")?,
-            deadline_ms: given.get("deadline_ms").unwrap_or(DRAIN_DEADLINE_MS),
+            deadline_ms: given.get("deadline_ms").unwrap_or(NO_DEADLINE),
             grace_max_ms: given.get("grace_max_ms"),
             remove: given.or_default("remove"),
             window: given.both("begins_at", "length_ms")?
@@ -240,6 +239,10 @@ rpcs! {
         "/api/v1/volumes/{volume}/adopt" "adoptVolume" "Make an unclaimed volume usable" {
             agent: Agent "Its agent, if several have a volume with this name",
         } => |given| { name: given.need("volume")?, agent_id: given.or_default("agent"), }
+
+        MoveVolume(MoveVolumeRequest, MoveVolumeResponse) = move_volume: ChangeVolumes, Write, V0_5, "move a volume";
+        "/api/v1/volumes/{volume}/stay" "cancelVolumeMove" "Cancel the move of a volume to another agent" {
+        } => |given| { name: given.need("volume")?, step: Some(crate::to_proto::move_step(&MoveStep::Cancel(None))), }
 
         DestroyVolume(DestroyVolumeRequest, DestroyVolumeResponse) = destroy_volume:
             ChangeVolumes, Write, V0_3, "destroy a volume";

@@ -49,7 +49,7 @@ pub use roles::{quota, role_change};
 pub use snapshot::segment;
 pub use store::{put_state, state_entry};
 pub use tasks::{host_access, membership, status, task_launch, task_spec, task_state, unknown_status};
-pub use volumes::claim_order;
+pub use volumes::{claim_order, move_step};
 
 /// A leadership.
 pub fn epoch(epoch: Epoch) -> pb::Epoch {

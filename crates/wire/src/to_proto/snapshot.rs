@@ -262,6 +262,8 @@ fn agent(agent: &Agent, level: u32) -> pb::Agent {
         reservations: agent.claims.reservations.iter().map(volumes::reservation).collect(),
         volumes: agent.claims.volumes.iter().map(volumes::stored).collect(),
         unreported: agent.claims.unreported,
+        incoming: agent.claims.incoming.iter().map(volumes::incoming).collect(),
+        first_uids: agent.claims.first_uids.clone(),
     }
 }
 
@@ -280,6 +282,7 @@ fn drain(drain: &Drain) -> pb::Drain {
         deadline: Some(moment(drain.deadline)),
         grace_max_ms: drain.grace_max_ms,
         returns,
+        waits: drain.waits,
         remove,
     }
 }

@@ -1,6 +1,6 @@
 //! Reservations and persistent volumes.
 
-use proffer_types::claim::{ClaimOrder, Conversion, Reservation};
+use proffer_types::claim::{ClaimOrder, Conversion, Move, MoveStep, Reservation};
 use proffer_types::volume::{
     Labels, Mount, NewVolume, PersistentVolume, VolumeCondition, VolumeInfo, VolumeRecord, VolumeReport,
 };
@@ -79,6 +79,9 @@ pub fn claim_order(order: &ClaimOrder) -> pb::ClaimOrder {
         }
         ClaimOrder::Destroy { name, agent } => Order::Destroy(named(name, agent)),
         ClaimOrder::Adopt { name, agent } => Order::Adopt(named(name, agent)),
+        ClaimOrder::Move { name, step } => {
+            Order::Move(of::Move { name: name.to_string(), step: Some(move_step(step)) })
+        }
     };
     pb::ClaimOrder { order: Some(order) }
 }
@@ -124,4 +127,21 @@ pub(super) fn stored(volume: &PersistentVolume) -> log::PersistentVolume {
         creator: volume.creator.map(|framework| framework.0),
         created_wall_ms: volume.created_wall_ms,
     }
+}
+
+/// A step of moving a volume.
+pub fn move_step(step: &MoveStep) -> pb::MoveStep {
+    use pb::move_step::{Start, Step};
+    let step = match step.clone() {
+        MoveStep::Start { to, disk, force } => Step::Start(Start { agent_id: to.0, disk, force }),
+        MoveStep::Renew(uid) => Step::Renew(uid),
+        MoveStep::Commit(uid) => Step::Commit(uid),
+        MoveStep::Cancel(uid) => Step::Cancel(uid.unwrap_or(0)),
+    };
+    pb::MoveStep { step: Some(step) }
+}
+
+pub(super) fn incoming(incoming: &Move) -> log::VolumeMove {
+    let &Move { ref copy, source_uid, expires, cpus_milli, mem_bytes } = incoming;
+    log::VolumeMove { copy: Some(stored(copy)), source_uid, expires_ms: expires.0, cpus_milli, mem_bytes }
 }

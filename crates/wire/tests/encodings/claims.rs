@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use proffer_types::call::{AcceptCallPart, Call};
-use proffer_types::claim::{ClaimOrder, Claims, Conversion, Reservation};
+use proffer_types::claim::{ClaimOrder, Claims, Conversion, Move, MoveStep, Reservation};
 use proffer_types::command::{
     AcceptPart, AdminId, Answer, CallId, Command, Entry, Launch, Operation, Refusal,
 };
@@ -168,6 +168,13 @@ fn commands_and_segments_come_back_as_they_were() {
         ClaimOrder::Grow { name: name(), bytes: 5 },
         ClaimOrder::Destroy { name: name(), agent: None },
         ClaimOrder::Adopt { name: name(), agent: Some(agent) },
+        ClaimOrder::Move {
+            name: name(),
+            step: MoveStep::Start { to: agent, disk: Some("ssd".into()), force: true },
+        },
+        ClaimOrder::Move { name: name(), step: MoveStep::Renew(3) },
+        ClaimOrder::Move { name: name(), step: MoveStep::Commit(3) },
+        ClaimOrder::Move { name: name(), step: MoveStep::Cancel(Some(3)) },
     ];
     let offered = reserved().checked_add(&volume().resources()).unwrap();
     let parts = vec![AcceptPart { agent, role, offered: offered.clone(), operations: operations("data") }];
@@ -191,6 +198,14 @@ fn commands_and_segments_come_back_as_they_were() {
         reservations: [(entry.attribution, reservation)].into(),
         volumes: vec![volume()],
         unreported: true,
+        incoming: vec![Move {
+            copy: volume(),
+            source_uid: 5,
+            expires: ClusterTime(6),
+            cpus_milli: 7,
+            mem_bytes: 8,
+        }],
+        first_uids: [(9, 10)].into(),
     };
     let record = Agent {
         id: agent,

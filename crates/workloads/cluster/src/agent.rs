@@ -40,6 +40,8 @@ pub struct Agent {
     pub unreachable: bool,
     /// Whether its tasks have to leave.
     pub draining: bool,
+    /// Whether the drain's deadline has passed.
+    pub overdue: bool,
     /// Whether it takes no new tasks, but keeps those that it has.
     pub closed: bool,
 }

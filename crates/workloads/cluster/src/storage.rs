@@ -111,7 +111,7 @@ impl VolumeState {
 pub struct Volume {
     /// `ROLE/NAME`.
     pub name: String,
-    /// Distinguishes it from earlier and later volumes of that name.
+    /// Distinguishes it from earlier and later volumes of that name. A move does not change it.
     pub uid: u64,
     pub agent: AgentId,
     pub host: String,
@@ -120,6 +120,8 @@ pub struct Volume {
     pub bytes: u64,
     /// How much of its size is used, as far as its agent has reported.
     pub used_percent: u64,
+    /// Whether it is being moved to another agent.
+    pub moving: bool,
     pub state: VolumeState,
     /// Why its agent cannot create it.
     pub problem: Option<String>,

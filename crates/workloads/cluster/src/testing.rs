@@ -63,6 +63,7 @@ impl Masters {
             disk,
             bytes,
             used_percent: 0,
+            moving: false,
             state,
             problem: None,
         };

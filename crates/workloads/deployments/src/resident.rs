@@ -187,10 +187,14 @@ impl<'a> Assessment<'a> {
                         volume.agent.0
                     )),
                 ),
+                _ if volume.moving => (Cause::Volume, "which is being moved", None),
                 _ if agent.is_some_and(|agent| agent.draining || agent.closed) => (
                     Cause::Volume,
                     "whose agent takes no tasks",
-                    Some(format!("`proffer agent reactivate {:x}`, or {wipe}", volume.agent.0)),
+                    Some(format!(
+                        "`proffer agent reactivate {:x}`, `proffer volume move {name} --to AGENT`, or {wipe}",
+                        volume.agent.0
+                    )),
                 ),
                 _ if facts.dooms(volume) => (Cause::Volume, "which is being destroyed", None),
                 VolumeState::Restoring => (Cause::Volume, "which is being restored", None),
@@ -202,7 +206,7 @@ impl<'a> Assessment<'a> {
                 _ if home != Some(volume.agent) => (
                     Cause::Volume,
                     "while its other volumes are on another agent",
-                    Some("moving them to one agent with `proffer volume backup` and `restore`".into()),
+                    Some("moving them to one agent with `proffer volume move`".into()),
                 ),
                 _ => return None,
             };

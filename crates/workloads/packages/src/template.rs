@@ -248,6 +248,10 @@ fn position(name: &str, scopes: &[Scope]) -> Option<Value> {
     match name {
         "@index" => Some(index.into()),
         "@first" => Some((index == 0).into()),
+        "@key" | "@value" => {
+            let (key, value) = scopes.last()?.value.as_str()?.split_once('=')?;
+            Some(if name == "@key" { key } else { value }.into())
+        }
         "@last" => Some((index + 1 == length).into()),
         _ => None,
     }
@@ -303,6 +307,7 @@ mod tests {
         let context = json!({"port": 1, "pods": [{"host": "a"}, {"host": "b", "port": 2}]});
         let joined = "{{#pods}}{{@index}}={{host}}:{{port}}{{^@last}},{{/@last}}{{/pods}}";
         assert_eq!(text(joined, &context), "0=a:1,1=b:2");
+        assert_eq!(text("{{#l}}{{@key}}|{{@value}}{{/l}}", &json!({"l": ["a=b=c"]})), "a|b=c");
         assert_eq!(text("{{! all }}\n  {{#pods}}\n{{host}}\n  {{/pods}}\nend", &context), "a\nb\nend");
     }
 

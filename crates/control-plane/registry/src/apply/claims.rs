@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proffer_types::claim::{ClaimOrder, Claims};
+use proffer_types::claim::{ClaimOrder, Claims, MoveStep};
 use proffer_types::command::Rejection;
 use proffer_types::volume::{PersistentVolume, VolumeCondition, VolumeInfo, VolumeState};
-use proffer_types::{AgentId, Resources, VolumeName};
+use proffer_types::{AgentId, Reason, Resources, VolumeName};
 
 use super::Step;
 use super::calls::Reply;
@@ -21,10 +21,28 @@ impl Step<'_> {
         }
         let edits = draft.edits;
         self.commit(edits);
-        if let ClaimOrder::Grow { name, .. } = order {
-            self.grow_holder(name);
+        match order {
+            ClaimOrder::Grow { name, .. } => _ = self.grow_holder(name),
+            ClaimOrder::Move { name, step: MoveStep::Start { force, .. } } => self.stop_users(name, *force),
+            _ => {}
         }
         Reply::default()
+    }
+
+    fn stop_users(&mut self, name: &VolumeName, force: bool) {
+        let users = self.state.volume(name).into_iter().flat_map(|volume| self.state.volume_users(volume));
+        let users = users.filter(|task| force || !self.state.is_guarded(task));
+        for launch in Vec::from_iter(users.map(|task| task.launch_id)) {
+            self.order_kill(launch, None, Reason::KilledByOperator);
+        }
+    }
+
+    pub(super) fn expire_moves(&mut self, agent: AgentId) {
+        let incoming = self.state.agent(agent).into_iter().flat_map(|record| &record.claims.incoming);
+        let expired = incoming.filter(|it| it.expires <= self.now());
+        for name in Vec::from_iter(expired.map(|it| it.copy.info.name.clone())) {
+            self.order_claim(&ClaimOrder::Move { name, step: MoveStep::Cancel(None) });
+        }
     }
 
     /// The resources of an exclusive volume's user include the volume.
@@ -105,7 +123,7 @@ impl Step<'_> {
     }
 
     fn unindex_volumes(&mut self, claims: &Claims) {
-        for volume in &claims.volumes {
+        for volume in claims.with_copies() {
             self.state.index.volumes.remove(&(volume.info.name.clone(), volume.agent));
         }
     }

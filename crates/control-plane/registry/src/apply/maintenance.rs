@@ -2,7 +2,9 @@
 
 use proffer_types::command::Rejection;
 use proffer_types::limits::{GONE_AGENTS_MAX, WINDOWS_MAX};
-use proffer_types::maintenance::{AfterDrain, Drain, GoneAgent, Moment, ServiceOrder, Window};
+use proffer_types::maintenance::{
+    AfterDrain, DEFAULT_DEADLINE_MS, Drain, GoneAgent, Moment, NO_DEADLINE, ServiceOrder, Window,
+};
 use proffer_types::{AgentId, AgentService, Reason, TaskState, level};
 
 use super::Step;
@@ -17,10 +19,14 @@ impl Step<'_> {
         let record = self.state.agent(agent).ok_or(unknown)?;
         match *order {
             ServiceOrder::Drain { deadline_ms, grace_max_ms, remove } => {
-                may_drain(record.service)?;
-                let then = if remove { AfterDrain::Remove } else { AfterDrain::Stay };
-                let deadline = now.plus_ms(deadline_ms);
-                self.drain(agent, Drain { since: now, deadline, grace_max_ms, then });
+                let waits = deadline_ms == NO_DEADLINE;
+                let then = match record.service {
+                    AgentService::Draining(drain) if drain.waits && !waits => drain.then,
+                    service => may_drain(service).map(|()| AfterDrain::Stay)?,
+                };
+                let then = if remove { AfterDrain::Remove } else { then };
+                let deadline = now.plus_ms(if waits { DEFAULT_DEADLINE_MS } else { deadline_ms });
+                self.drain(agent, Drain { since: now, deadline, grace_max_ms, then, waits });
             }
             ServiceOrder::Plan { begins_wall_ms, length_ms, notice_ms, grace_max_ms } => {
                 let ahead_ms = begins_wall_ms.saturating_sub(now.wall_ms);
@@ -77,6 +83,7 @@ impl Step<'_> {
             self.begin_window(agent, &window);
         }
         self.kill_overdue(agent);
+        self.expire_moves(agent);
         self.tell(Change::AgentDueDone { agent });
         Ok(())
     }
@@ -87,12 +94,13 @@ impl Step<'_> {
         let since = self.moment();
         let new = |then| {
             let deadline = window.begins.max(since);
-            Drain { since, deadline, grace_max_ms: window.grace_max_ms, then }
+            Drain { since, deadline, grace_max_ms: window.grace_max_ms, then, waits: false }
         };
         let end = AfterDrain::Return(window.ends());
         let drain = match service {
             AgentService::Active => new(end),
             AgentService::Deactivated => new(AfterDrain::Stay),
+            AgentService::Draining(drain) if drain.waits => new(drain.then),
             AgentService::Draining(drain) | AgentService::Drained(drain) => {
                 let then = if let AfterDrain::Return(_) = drain.then { end } else { drain.then };
                 Drain { deadline: drain.deadline.min(window.begins), then, ..drain }
@@ -132,7 +140,11 @@ impl Step<'_> {
         };
         let now = self.now();
         for launch in self.live_on(agent) {
-            if let Some(task) = self.state.task(launch).filter(|task| drain.kills_at(task) <= now) {
+            if let Some(task) = self
+                .state
+                .task(launch)
+                .filter(|task| self.state.drain_kills_at(&drain, task).is_some_and(|at| at <= now))
+            {
                 self.order_kill(launch, Some(drain.grace_ms(task)), Reason::AgentDraining);
             }
         }

@@ -341,7 +341,9 @@ impl<'s, 'a> Plan<'s, 'a> {
             let resources = volume.resources();
             let is_used = || self.mounted.contains(name) || self.state.volume_users(volume).next().is_some();
             match () {
-                () if !volume.is_usable() => return Err(Refusal::VolumeUnavailable),
+                () if !volume.is_usable() || self.state.is_moving(volume) => {
+                    return Err(Refusal::VolumeUnavailable);
+                }
                 () if !knows(agent, features::PERSISTENT_VOLUMES) => return Err(Refusal::FeatureUnknown),
                 () if !offered.contains(&resources) && !volume.info.shared && is_used() => {
                     return Err(Refusal::InUse);

@@ -95,7 +95,22 @@ impl Registry {
             state.volumes_named(&volume.info.name).any(|other| is_same(other) && test(other))
         };
         let is_destroying = |volume: &PersistentVolume| volume.state == VolumeState::Destroying;
-        for volume in after.volumes().filter(|volume| is_destroying(volume)) {
+        // A move deletes one of its two volumes, and only if the other one has the data.
+        let is_redundant = |volume: &PersistentVolume| {
+            before.volume_move(&volume.info.name).zip(after.volume(&volume.info.name)).is_some_and(
+                |(moved, kept)| {
+                    let pair = BTreeSet::from([moved.source_uid, moved.copy.info.uid]);
+                    kept.state == VolumeState::Ready && pair == [volume.info.uid, kept.info.uid].into()
+                },
+            )
+        };
+        for moved in before.agents().flat_map(|agent| &agent.claims.incoming) {
+            let source = after.volume(&moved.copy.info.name).filter(|it| it.info.uid == moved.source_uid);
+            let mut users = source.into_iter().flat_map(|it| after.volume_users(it));
+            let is_fenced = users.all(|task| before.task(task.launch_id).is_some());
+            ensure("a volume gets no user while it is being moved", is_fenced, || describe(&moved.copy))?;
+        }
+        for volume in after.volumes().filter(|volume| is_destroying(volume) && !is_redundant(volume)) {
             let is_asked = same(before, volume, &is_destroying) || destroys(command, &volume.info.name);
             ensure("no volume is deleted without a DESTROY", is_asked, || describe(volume))?;
         }
@@ -110,7 +125,7 @@ impl Registry {
             };
             let is_replaced = replaces && matches!(volume.state, VolumeState::Lost | VolumeState::Missing);
             let is_kept = same(after, volume, &|now| is_claimed(now) && now.info.bytes >= volume.info.bytes);
-            let is_explained = is_kept || is_replaced || destroys(command, name);
+            let is_explained = is_kept || is_replaced || is_redundant(volume) || destroys(command, name);
             ensure("no volume is forgotten without a DESTROY", is_explained, || describe(volume))?;
         }
         Ok(())

@@ -36,7 +36,7 @@ pub(crate) struct Edit {
 pub(crate) struct Draft<'s> {
     pub(super) state: &'s Registry,
     creator: Option<FrameworkId>,
-    now: ClusterTime,
+    pub(super) now: ClusterTime,
     wall_ms: u64,
     /// Computed once, because it reads all agents.
     recovering: std::cell::OnceCell<bool>,
@@ -154,6 +154,7 @@ impl<'s> Draft<'s> {
     ) -> Result<Edit, Refusal> {
         require(agent.info.features.contains(features::PERSISTENT_VOLUMES), Refusal::FeatureUnknown)?;
         require(!from.is_volume(), Refusal::InvalidOperation)?;
+        require(self.state.volume_move(&info.name).is_none(), Refusal::VolumeExists)?;
         require(!self.state.is_being_deleted(agent, self.now), Refusal::AgentUnavailable)?;
         let owns_reservation = from.role() != Some(info.name.role());
         let reservation = match owns_reservation {
@@ -182,7 +183,7 @@ impl<'s> Draft<'s> {
         may_be_held: bool,
     ) -> Result<Edit, Refusal> {
         require((volume.info.bytes..=AMOUNT_MAX).contains(&bytes), Refusal::InvalidOperation)?;
-        require(volume.is_usable(), Refusal::VolumeUnavailable)?;
+        require(volume.is_usable() && !self.state.is_moving(volume), Refusal::VolumeUnavailable)?;
         let is_held = !volume.info.shared && self.state.volume_users(volume).next().is_some();
         require(may_be_held || !is_held, Refusal::InUse)?;
         let mut sources: Vec<Attribution> =
@@ -203,14 +204,12 @@ impl<'s> Draft<'s> {
 
     /// The disk space is free at once. The name stays taken until the agent has deleted the data.
     pub(super) fn destroy(&self, volume: &PersistentVolume) -> Result<Edit, Refusal> {
-        require(self.state.volume_users(volume).next().is_none(), Refusal::InUse)?;
-        let parent = volume.reservation.unreserve().filter(|_| volume.owns_reservation);
-        let bytes = if volume.state.holds_disk() { volume.info.bytes } else { 0 };
-        Ok(Edit {
-            from: volume.resources(),
-            to: disk(parent.as_ref().unwrap_or(&volume.reservation), bytes),
-            volume: Some(PersistentVolume { state: VolumeState::Destroying, ..volume.clone() }),
-        })
+        require(!self.state.is_moving(volume), Refusal::VolumeUnavailable)?;
+        self.release(volume)
+    }
+
+    pub(super) fn release(&self, volume: &PersistentVolume) -> Result<Edit, Refusal> {
+        require(self.state.volume_users(volume).next().is_none(), Refusal::InUse).map(|()| deletion(volume))
     }
 
     /// The agent's claims after an edit, unless they exceed a limit.
@@ -264,6 +263,16 @@ impl<'s> Draft<'s> {
     }
 }
 
+pub(super) fn deletion(volume: &PersistentVolume) -> Edit {
+    let parent = volume.reservation.unreserve().filter(|_| volume.owns_reservation);
+    let bytes = if volume.state.holds_disk() { volume.info.bytes } else { 0 };
+    Edit {
+        from: volume.resources(),
+        to: disk(parent.as_ref().unwrap_or(&volume.reservation), bytes),
+        volume: Some(PersistentVolume { state: VolumeState::Destroying, ..volume.clone() }),
+    }
+}
+
 /// Whether a restore or an adoption may take the place of this record.
 pub(super) fn is_replaceable(volume: &PersistentVolume) -> bool {
     matches!(volume.state, VolumeState::Lost | VolumeState::Missing)
@@ -299,8 +308,7 @@ fn size(claims: &Claims, counted: impl Fn(&Role) -> bool) -> [usize; 3] {
     };
     let volumes = || {
         claims
-            .volumes
-            .iter()
+            .with_copies()
             .filter(|volume| volume.state != VolumeState::Unclaimed && counted(volume.info.name.role()))
     };
     let reservations = || claims.reservations.iter().filter(|(given, _)| given.role().is_some_and(&counted));

@@ -2,6 +2,7 @@
 
 mod draft;
 mod guarantees;
+mod moves;
 mod orders;
 mod report;
 
@@ -98,7 +99,7 @@ impl Registry {
     }
 
     pub(crate) fn index_volumes(&mut self, agent: AgentId, claims: &Claims) {
-        for volume in &claims.volumes {
+        for volume in claims.with_copies() {
             self.index.volumes.insert((volume.info.name.clone(), agent));
         }
     }

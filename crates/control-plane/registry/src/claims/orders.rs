@@ -126,6 +126,7 @@ impl<'s> Draft<'s> {
                 (agent_of(volume.agent)?, self.destroy(volume)?)
             }
             ClaimOrder::Adopt { name, agent } => self.adopt(name, *agent)?,
+            ClaimOrder::Move { name, step } => return self.move_volume(name, step),
         };
         let claims = self.preview(agent, &edit)?;
         self.keep(agent.id, edit, claims);
@@ -168,7 +169,7 @@ impl<'s> Draft<'s> {
     }
 
     /// Nothing is free on an agent whose tasks hold more than it has.
-    fn free(&self, agent: &Agent) -> Resources {
+    pub(super) fn free(&self, agent: &Agent) -> Resources {
         self.claims(agent).total(&agent.info.resources).checked_sub(&agent.used).unwrap_or_default()
     }
 }

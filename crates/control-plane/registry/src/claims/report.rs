@@ -22,6 +22,12 @@ pub(crate) fn after_report(agent: &Agent, held: &[(VolumeInfo, Condition)], wall
     let mut held: BTreeMap<_, _> =
         held.iter().map(|(info, condition)| (info.key(), (info, *condition))).collect();
     let has_data = |condition: Condition| matches!(condition, Condition::Ready | Condition::Incomplete);
+    let Claims { reservations, mut incoming, mut first_uids, .. } = Claims::clone(&agent.claims);
+    for copy in incoming.iter_mut().map(|it| &mut it.copy) {
+        let own = held.keys().find(|key| **key == copy.info.key()).copied();
+        let is_ready = own.and_then(|key| held.remove(&key)).is_some_and(|(_, it)| it == Condition::Ready);
+        copy.state = if is_ready { State::Ready } else { State::Restoring };
+    }
     let mut volumes = Vec::new();
     for volume in &agent.claims.volumes {
         let name = &volume.info.name;
@@ -51,5 +57,6 @@ pub(crate) fn after_report(agent: &Agent, held: &[(VolumeInfo, Condition)], wall
         }
     }));
     volumes.sort_by(|a, b| a.info.key().cmp(&b.info.key()));
-    Claims { reservations: agent.claims.reservations.clone(), volumes, unreported: false }
+    first_uids.retain(|uid, _| volumes.iter().any(|it| it.info.uid == *uid));
+    Claims { reservations, volumes, unreported: false, incoming, first_uids }
 }

@@ -1,8 +1,11 @@
 //! Agents that take no tasks.
 
 use proffer_types::AgentService;
-use proffer_types::maintenance::{AfterDrain, ServiceOrder};
+use proffer_types::framework::SERVICES_NAME;
+use proffer_types::maintenance::{AfterDrain, GUARD_PREFIX, NO_DEADLINE, ServiceOrder};
+use proffer_types::store::{Expect, StateWrite};
 
+use super::claims::{GIB, NODE, create, mounting, new_volume, run};
 use super::*;
 
 const MINUTE: u64 = 60_000;
@@ -152,4 +155,27 @@ fn one_window_goes_on_into_the_next() {
     assert_eq!((lab.service(agent), lab.time), ("DRAINED", 2 * MINUTE + 10_000));
     lab.wait(agent);
     assert_eq!((lab.service(agent), lab.time), ("ACTIVE", 4 * MINUTE + 10_000));
+}
+
+#[test]
+fn only_an_explicit_deadline_kills_a_guarded_task() {
+    let mut lab = Lab::default();
+    let (origin, info) = (lab.fresh(), FrameworkInfo { name: SERVICES_NAME.into(), ..framework_info() });
+    lab.run(Command::ClaimName { origin, info, expired: None });
+    let (services, other, agent) =
+        (lab.registry.name_owner(SERVICES_NAME).unwrap(), lab.framework(), lab.volume_agent(r(NODE)));
+    for (framework, volume) in [(services, "db/a"), (other, "db/b")] {
+        let (call, writes) =
+            (lab.call(framework), vec![StateWrite::put(format!("{GUARD_PREFIX}db"), vec![1], Expect::Any)]);
+        lab.run(Command::PutState { call, writes });
+        let operations = vec![create(new_volume(volume, GIB)), run(mounting(&[volume]), "pod")];
+        assert_eq!(lab.operate(framework, (agent, "db"), operations), [None, None]);
+    }
+    let killed =
+        |lab: &Lab| Vec::from_iter(lab.registry.tasks_on_agent(agent).map(|task| task.kill.is_some()));
+    lab.drain(agent, NO_DEADLINE);
+    lab.wait(agent);
+    assert_eq!((killed(&lab), lab.registry.service_due(agent)), (vec![false, true], None));
+    lab.drain(agent, 0);
+    assert_eq!(killed(&lab), [true, true]);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proffer_types::claim::{ClaimOrder, Conversion};
+use proffer_types::claim::{ClaimOrder, Conversion, MoveStep};
 use proffer_types::maintenance::ServiceOrder;
 use proffer_types::volume::{NewVolume, VolumeCondition, VolumeInfo};
 use proffer_types::{Master, Quantities};
@@ -74,8 +74,21 @@ impl World {
         }
     }
 
+    fn move_order(&mut self, to: AgentId) -> Option<ClaimOrder> {
+        let name =
+            self.rng.pick(&Vec::from_iter(self.lab.registry.volumes().map(|it| it.info.name.clone())))?;
+        let step = match (self.lab.registry.volume_move(&name).map(|it| it.copy.info.uid), self.rng.below(8))
+        {
+            (None, _) | (_, 0) => MoveStep::Start { to, disk: None, force: self.rng.chance(30) },
+            (Some(uid), 1) => MoveStep::Renew(uid),
+            (uid, 2) => MoveStep::Cancel(uid),
+            (Some(uid), _) => MoveStep::Commit(uid),
+        };
+        Some(ClaimOrder::Move { name, step })
+    }
+
     fn report(&mut self, agent: AgentId) -> Vec<(VolumeInfo, VolumeCondition)> {
-        let records: Vec<_> = self.lab.registry.volumes_on(agent).cloned().collect();
+        let records: Vec<_> = self.lab.agent_record(agent).claims.with_copies().cloned().collect();
         let mut held = Vec::new();
         for volume in records {
             let is_destroying = volume.state == proffer_types::volume::VolumeState::Destroying;
@@ -92,7 +105,9 @@ impl World {
         let (agent, path) = (self.of(&agents), self.of(&ROLES));
         let attachment = self.lab.agent_record(agent).attachment;
         let call = AdminId::default();
-        match self.rng.below(100) {
+        match self.rng.below(120) {
+            100..116 if let Some(order) = self.move_order(agent) => Command::Claim { call, order },
+            100.. => Command::AgentDue { agent },
             0..40 => {
                 let stale = self.rng.pick(&self.offers).filter(|_| self.rng.chance(20));
                 let (agent, path, offered) =
@@ -149,6 +164,7 @@ fn history(seed: u64, steps: usize) -> BTreeSet<String> {
         );
         assert_eq!(replica.state_hash(), registry.state_hash(), "{seed}, {step}");
         for agent in registry.agents() {
+            seen.extend((!agent.claims.first_uids.is_empty()).then(|| "moved".to_owned()));
             // Nothing is offered twice. Only volumes may exceed a disk that has shrunk.
             let others = agent.total().filter(|given| !given.is_volume()).as_declared();
             assert!(
@@ -185,11 +201,11 @@ fn history(seed: u64, steps: usize) -> BTreeSet<String> {
 
 #[test]
 fn random_histories_with_claims_keep_every_rule() {
-    let seen: BTreeSet<String> = (0..8).flat_map(|seed| history(seed, 400)).collect();
+    let seen: BTreeSet<String> = (0..12).flat_map(|seed| history(seed, 400)).collect();
     let states = proffer_types::volume::VolumeState::ALL.iter().map(|state| state.name());
     let refusals =
         ["InUse", "VolumeExists", "VolumeUnclaimed", "VolumeUnavailable", "Recovering", "AgentUnavailable"];
-    for expected in states.chain(refusals) {
+    for expected in states.chain(refusals).chain(["moved"]) {
         assert!(seen.contains(expected), "{expected} is not among {seen:?}");
     }
 }

@@ -3,7 +3,7 @@
 use proffer_types::access::{
     AccessOrder, Authority, KeyId, MachineRecord, NodeKind, Protection, UnknownAgent,
 };
-use proffer_types::claim::{ClaimOrder, Conversion};
+use proffer_types::claim::{ClaimOrder, Conversion, MOVE_LEASE_MS, MoveStep};
 use proffer_types::limits::{RECOVERY_VOLUMES_MS, UNKNOWN_AGENTS_MAX};
 use proffer_types::maintenance::ServiceOrder;
 use proffer_types::volume::{NewVolume, VolumeCondition as Condition, VolumeInfo, VolumeState as State};
@@ -425,4 +425,61 @@ fn the_checks_notice_a_deletion_without_a_destroy_and_a_second_user() {
     assert_eq!(["a", "b"].map(|task| lab.mount(framework, agent, task)), [None; 2]);
     let exclusive = spoil(&lab.registry, &|claims| claims.volumes[0].info.shared = false);
     assert_eq!(exclusive.check().unwrap_err().rule, "no exclusive volume has two users");
+}
+
+impl Lab {
+    fn move_pg(&mut self, step: MoveStep) -> Result<(), Refusal> {
+        self.claim(ClaimOrder::Move { name: name(PG), step })
+    }
+
+    fn start_move(&mut self) -> (AgentId, VolumeInfo) {
+        let to = self.volume_agent(r(NODE));
+        self.move_pg(MoveStep::Start { to, disk: None, force: false }).unwrap();
+        (to, self.registry.volume_move(&name(PG)).unwrap().copy.info.clone())
+    }
+}
+
+#[test]
+fn a_move_is_committed_only_with_a_copy_and_without_users() {
+    let (mut lab, framework, agent) = setup(true);
+    assert_eq!(lab.mount(framework, agent, "a"), None);
+    let (first, (to, copy), launch) = (lab.info(PG).uid, lab.start_move(), lab.launch_of(framework, "a"));
+    assert!(lab.registry.task(launch).unwrap().kill.is_some());
+    assert_eq!(lab.mount(framework, agent, "b"), Some(Refusal::VolumeUnavailable));
+    assert_eq!(lab.claim(destroy_pg()), Err(Refusal::VolumeUnavailable));
+    assert_eq!(lab.move_pg(MoveStep::Commit(copy.uid)), Err(Refusal::VolumeUnavailable));
+    lab.holds(to, &[(copy.clone(), Condition::Ready)]);
+    assert_eq!(lab.mount(framework, to, "b"), Some(Refusal::NotOffered));
+    assert_eq!(lab.move_pg(MoveStep::Commit(copy.uid)), Err(Refusal::InUse));
+    let attachment = lab.agent_record(agent).attachment;
+    lab.run(Command::Statuses { agent, attachment, statuses: vec![(launch, status(1, TaskState::Killed))] });
+    assert_eq!(lab.move_pg(MoveStep::Commit(first)), Err(Refusal::UnknownVolume));
+    lab.move_pg(MoveStep::Commit(copy.uid)).unwrap();
+    assert_eq!(
+        (lab.states(PG), lab.mount(framework, to, "b")),
+        (vec![State::Destroying, State::Ready], None)
+    );
+    assert_eq!(lab.agent_record(to).claims.first_uids[&copy.uid], first);
+}
+
+#[test]
+fn an_expired_move_deletes_its_copy_only_if_the_original_is_safe() {
+    for (event, expected) in
+        [("nothing", State::Destroying), ("loss", State::Unclaimed), ("restore", State::Unclaimed)]
+    {
+        let (mut lab, _, agent) = setup(false);
+        let (to, copy) = lab.start_move();
+        match event {
+            "loss" => lab.remove(agent),
+            "restore" => {
+                lab.registry = lab.registry.clone().recovered(1, Master::founder(MasterId(1), "a:1".into()))
+            }
+            _ => {}
+        }
+        lab.time += MOVE_LEASE_MS;
+        lab.run(Command::AgentDue { agent: to });
+        lab.holds(to, &[(copy, Condition::Ready)]);
+        assert_eq!(Vec::from_iter(lab.registry.volumes_on(to).map(|it| it.state)), [expected], "{event}");
+        assert_eq!(*lab.agent_record(to).total(), r(NODE));
+    }
 }

@@ -124,3 +124,22 @@ fn a_backup_that_replaces_a_directory_is_refused() {
     let result = restored(&archive.bytes(), &top.path().join("volume"), 1 << 20);
     assert!(matches!(result, Err(RestoreError::Archive(_))), "{result:?}");
 }
+
+#[test]
+fn a_manifest_ignores_holes_and_order_but_no_content() {
+    let manifest = |names: [&str; 2], has_hole: bool, last: u8, mode: u32| {
+        let (dir, mut output) = (tempfile::tempdir().unwrap(), Vec::new());
+        let file = File::create(dir.path().join(names[0])).unwrap();
+        file.write_all_at(&vec![0; if has_hole { 0 } else { 300_000 }], 0).unwrap();
+        file.write_all_at(&[last], 300_000).unwrap();
+        file.set_permissions(Permissions::from_mode(mode)).unwrap();
+        fs::hard_link(dir.path().join(names[0]), dir.path().join(names[1])).unwrap();
+        crate::manifest(File::open(dir.path()).unwrap().into(), &mut output).unwrap();
+        output
+    };
+    let original = manifest(["a", "b"], true, 1, 0o600);
+    assert_eq!(manifest(["b", "a"], false, 1, 0o600), original);
+    for (names, last, mode) in [(["a", "c"], 1, 0o600), (["a", "b"], 2, 0o600), (["a", "b"], 1, 0o640)] {
+        assert_ne!(manifest(names, true, last, mode), original);
+    }
+}

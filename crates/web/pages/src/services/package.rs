@@ -103,7 +103,7 @@ pub fn package(
         meter: Meter::new(ready.clone(), wanted, &[("u", healthy)]),
         ready,
         pods: detail.pods.iter().map(pod).collect(),
-        endpoints: detail.endpoints.iter().map(endpoint).collect(),
+        endpoints: vips(detail).chain(detail.endpoints.iter().map(endpoint)).collect(),
         volumes,
         fingerprint,
         facts: Fact::said(vec![
@@ -166,4 +166,10 @@ fn endpoint(endpoint: &Endpoint) -> (String, Word) {
         format!("{} {}", endpoint.pod, endpoint.name)
     };
     (name, Word::link(address, href))
+}
+
+fn vips(detail: &Detail) -> impl Iterator<Item = (String, Word)> {
+    let vips = detail.endpoints.iter().filter_map(|it| Some((&it.name, it.leader_vip.as_ref()?)));
+    let vips = std::collections::BTreeSet::from_iter(vips).into_iter();
+    vips.map(|(name, vip)| (format!("{name} of the leader"), Word::link(vip.clone(), String::new())))
 }

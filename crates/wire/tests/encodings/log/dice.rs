@@ -614,6 +614,7 @@ impl Dice {
 
     fn service(&mut self) -> AgentService {
         let drain = Drain {
+            waits: false,
             since: self.moment(),
             deadline: self.moment(),
             grace_max_ms: self.maybe(Self::number),

@@ -134,7 +134,7 @@ impl Survey<'_> {
     }
 }
 
-impl Actor<'_, '_> {
+impl<'a> Actor<'a, '_> {
     /// Whether `at_ms` has come. If not, asks to be woken then.
     fn is_due(&mut self, at_ms: u64) -> bool {
         if at_ms > self.survey.now {
@@ -158,7 +158,7 @@ impl Actor<'_, '_> {
         note(state, sentence)
     }
 
-    fn pod(&mut self, id: &PodId, pod: &Pod) -> Note {
+    fn pod(&mut self, id: &'a PodId, pod: &Pod) -> Note {
         let survey = self.survey;
         let placing = self.placements.remove(id).map(|placement| match placement {
             Ok(step) => self.step(step, PodState::Placing),
@@ -183,8 +183,23 @@ impl Actor<'_, '_> {
             .grow
             .extend(survey.growth(id).filter(|_| survey.is_growing(id)).map(|it| (survey.claim(id), it)));
         let checking = survey.unchecked(id).map(|task| self.hook(id, HookKind::BeforeUpdate, task));
+        let refreshing = survey.unrefreshed(id).map(|task| self.hook(id, HookKind::Refresh, task));
+        let cleaning = survey.cleaning(id).map(|task| self.hook(id, HookKind::CleanUp, task));
+        let held = survey.eviction(id).and_then(Result::err).or_else(|| {
+            survey.why_not_updated(
+                self.turn
+                    .blocker
+                    .filter(|it| *it == id && self.turn.drifts.get(id) == Some(&Drift::Restart))?,
+            )
+        });
+        let held = held.map(|why| note(PodState::Ready, why));
         let (state, waiting) = match (pod.goal, current, stopping) {
-            (_, Some((name, task)), _) => self.running(pod, name, task, placing.or(pulling).or(checking)),
+            (_, Some((name, task)), _) => self.running(
+                pod,
+                name,
+                task,
+                held.or(placing).or(pulling).or(checking).or(cleaning).or(refreshing),
+            ),
             (_, _, Some(stopping)) => stopping,
             (Goal::Stop, ..) => (PodState::Stopped, None),
             (Goal::Remove, ..) => match survey.heir(id) {
@@ -266,7 +281,13 @@ impl Actor<'_, '_> {
             };
             return self.starting(id, waiting);
         }
-        if pod.goal == Goal::Empty && survey.installation.is_needed(id) {
+        // The others take over its data, which must not mix with outdated rows that they once had.
+        let is_leaving = pod.goal == Goal::Empty || (pod.replacing && survey.is_reliable(id));
+        if is_leaving && let Some(other) = survey.installation.uncleaned(&id.kind) {
+            let why =
+                format!("waiting for clean_up in {other}, which needs all {} pods to be current", id.kind);
+            return placing.unwrap_or_else(|| note(PodState::Pending, why));
+        } else if pod.goal == Goal::Empty && survey.installation.is_needed(id) {
             return note(PodState::Pending, format!("waiting for another {} pod to catch up", id.kind));
         } else if pod.goal == Goal::Empty && survey.installation.must_pass_lead(id) {
             return self.hand_over(name);

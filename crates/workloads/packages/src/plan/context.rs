@@ -18,7 +18,7 @@ const ALPHANUMERIC: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwx
 impl Installation {
     /// The context of a release without `pod` and `secret`. Only hooks get `ready` and `leaving`, which would restart tasks.
     pub(crate) fn context(&self, release: &Release, ready: Option<&dyn Fn(&PodId) -> bool>) -> Value {
-        let mut context = release.options.clone();
+        let mut context = self.linked_options(release);
         context["resource"] = release.package.resource().clone();
         context["package"] = json!({
             "name": self.short_name(),
@@ -74,6 +74,9 @@ impl Installation {
             "generated": self.generate(&self.origin(&self.claim(id, pod.incarnation)).scope, &definition.generate, false),
             "volume": definition.volume.as_ref().map(|it| absolute(&it.path).to_string_lossy().into_owned()),
             "leads": leads,
+            "failure_domain": place.domain,
+            "first_failure_domain": pod.first_domain,
+            "behind_since": pod.behind_since_ms.map(|ms| ms / 1_000),
             "replaces": pod.replaces.as_ref().map(|old| json!({"host": self.host(id, old), "ports": old.ports})),
         }))
     }
@@ -87,6 +90,7 @@ impl Installation {
         other.name != self.name
             && !other.is_uninstalled()
             && (options.contains(&format!(".{}", self.domain()))
+                || other.links.values().any(|link| link.role == self.role)
                 || self.present().filter_map(|(_, pod)| pod.place.as_ref()).any(names))
     }
 

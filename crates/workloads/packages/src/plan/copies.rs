@@ -336,7 +336,7 @@ impl Survey<'_> {
             if is_done {
                 pod.data = Data::Current;
                 let state = task.and_then(|task| self.hook(id, HookKind::CaughtUp, task).1);
-                pod.notify(state.and_then(|state| state.warning.clone()));
+                pod.warning = state.and_then(|state| state.warning.clone());
             }
         }
     }

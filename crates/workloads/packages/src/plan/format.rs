@@ -24,10 +24,21 @@ pub(crate) struct Plan {
     #[serde(default)]
     pub upgrade_defaults: BTreeMap<String, serde_json::Value>,
     #[serde(default)]
+    pub install_defaults: Vec<InstallDefaults>,
+    #[serde(default)]
     pub generate: BTreeMap<String, Generated>,
     pub pod: BTreeMap<String, PodType>,
     #[serde(default)]
     pub endpoints: BTreeMap<String, Endpoint>,
+}
+
+/// Options for new installations with at least so many machines and pods.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct InstallDefaults {
+    pub machines: usize,
+    pub pods: BTreeMap<String, u32>,
+    pub options: serde_json::Map<String, serde_json::Value>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -77,6 +88,8 @@ pub(crate) struct PodType {
     before_switchover: Option<Command>,
     before_update: Option<Command>,
     wait_for: Option<Command>,
+    clean_up: Option<Command>,
+    refresh: Option<Command>,
     /// The command of `health`.
     #[serde(skip)]
     probe: Option<Command>,
@@ -196,10 +209,12 @@ pub(crate) enum HookKind {
     BeforeUpdate,
     /// Tells a leader which followers to wait for.
     WaitFor,
+    CleanUp,
+    Refresh,
 }
 
 impl HookKind {
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::AfterReady,
         Self::BeforeStop,
         Self::BeforeRemove,
@@ -212,6 +227,8 @@ impl HookKind {
         Self::Follows,
         Self::BeforeUpdate,
         Self::WaitFor,
+        Self::CleanUp,
+        Self::Refresh,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -228,6 +245,8 @@ impl HookKind {
             "caught_up",
             "before_update",
             "wait_for",
+            "clean_up",
+            "refresh",
         ][self as usize]
     }
 }
@@ -305,6 +324,8 @@ impl PodType {
             HookKind::BeforeReplace => self.before_replace.as_ref(),
             HookKind::BeforeUpdate => self.before_update.as_ref(),
             HookKind::WaitFor => self.wait_for.as_ref(),
+            HookKind::CleanUp => self.clean_up.as_ref(),
+            HookKind::Refresh => self.refresh.as_ref(),
             HookKind::Health => self.probe.as_ref(),
             HookKind::BeforeSwitchover => self.before_switchover.as_ref(),
         }
@@ -319,8 +340,13 @@ impl PodType {
         if self.ports.len() > PORTS_MAX || BTreeSet::from_iter(&self.ports).len() < self.ports.len() {
             return Err(format!("ports: expected at most {PORTS_MAX} different names"));
         }
-        if self.volume.is_none() && (!self.once.is_empty() || self.auto_replace || self.caught_up.is_some()) {
-            return Err("`once`, `auto_replace` and `caught_up` need a `volume`".into());
+        if self.volume.is_none()
+            && (!self.once.is_empty()
+                || self.auto_replace
+                || self.caught_up.is_some()
+                || self.clean_up.is_some())
+        {
+            return Err("`clean_up`, `once`, `auto_replace` and `caught_up` need a `volume`".into());
         }
         if self.quorum && self.caught_up.is_none() {
             return Err("`quorum` needs `caught_up`".into());

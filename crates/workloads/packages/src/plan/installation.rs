@@ -12,12 +12,15 @@ use serde::{Deserialize, Serialize};
 use crate::plan::copies::{Data, Recovery};
 use crate::plan::format::PodType;
 use crate::plan::leaders::Leader;
+use crate::plan::links::Link;
 use crate::plan::records::State;
 use crate::plan::release::Shape;
-use crate::plan::{Actual, Error, Release};
+use crate::plan::{Actual, Agent, Error, Release};
 
 /// Volumes with a higher number in their name were not made by the engine.
 const INCARNATION_MAX: u32 = 100_000;
+/// With fewer zones, replicas would share one, and might then share a machine too.
+const USUAL_REPLICAS: usize = 3;
 
 /// A pod's type and index: `broker-0`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -80,6 +83,9 @@ pub(crate) struct Place {
     pub agent: proffer_types::AgentId,
     pub address: String,
     pub ports: BTreeMap<String, u16>,
+    /// The zone or machine of its agent.
+    #[serde(default)]
+    pub domain: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,6 +129,14 @@ pub(crate) struct Pod {
     pub on_trial: Option<u32>,
     /// What its operator should know. An order to stop or restart it clears them.
     pub notices: BTreeSet<String>,
+    /// The warning of its last `caught_up`.
+    pub warning: Option<String>,
+    /// The failure domain in which its data began. A replacement on the same agent keeps it.
+    pub first_domain: String,
+    /// The [membership](Installation::membership) for which `clean_up` has succeeded.
+    pub cleaned: u64,
+    /// Since when it may have missed the writes of its peers.
+    pub behind_since_ms: Option<u64>,
 }
 
 impl Pod {
@@ -199,6 +213,15 @@ pub struct Installation {
     /// The last ports of the pods with `keep_ports`, including removed ones.
     #[serde(default)]
     pub(crate) ports: BTreeMap<PodId, BTreeSet<u16>>,
+    /// Whether its failure domains are zones. Otherwise they are machines.
+    #[serde(default)]
+    pub(crate) by_zone: bool,
+    /// The release whose update does not wait for redundancy.
+    #[serde(default)]
+    pub(crate) forced: Option<u32>,
+    /// By the address in its options.
+    #[serde(default)]
+    pub(crate) links: BTreeMap<String, Link>,
 }
 
 impl Installation {
@@ -242,9 +265,11 @@ impl Installation {
                 )));
             }
         }
+        let agents = || actual.cluster.agents().filter(|it| it.takes_tasks() && it.edge_pool().is_none());
+        let distinct = |field| BTreeSet::from_iter(agents().filter_map(|it| it.value(field))).len();
         let release = match earlier {
             Some(earlier) => release.following(earlier.release())?,
-            None => release,
+            None => release.sized_for(distinct("@hostname"))?,
         };
         let mut new = Self {
             version: crate::plan::stored::VERSION,
@@ -266,6 +291,9 @@ impl Installation {
             state: State::Installed,
             changed_ms: now,
             deletes_all: false,
+            by_zone: earlier.map_or_else(|| distinct("@zone") >= USUAL_REPLICAS, |earlier| earlier.by_zone),
+            forced: None,
+            links: earlier.map(|earlier| earlier.links.clone()).unwrap_or_default(),
             rolled_back: None,
             ports: earlier.map(|earlier| earlier.ports.clone()).unwrap_or_default(),
             generation: earlier.map_or(actual.generation, |earlier| earlier.generation),
@@ -303,7 +331,8 @@ impl Installation {
         self.state == State::Uninstalled
     }
 
-    /// Upgrades it or changes its options. `force` allows versions that the packages do not list.
+    /// Upgrades it or changes its options. `force` allows versions that the packages do not list, and does not wait for
+    /// redundancy.
     ///
     /// # Errors
     /// The release cannot follow the current one.
@@ -325,11 +354,12 @@ impl Installation {
         let (release, mut next) =
             (release.following(self.release())?, Self { rolled_back: None, ..self.clone() });
         if release == *self.release() {
-            return Ok(next);
+            return Ok(Self { forced: force.then_some(self.target), ..next });
         }
         next.last_release += 1;
         next.releases.insert(next.last_release, Arc::new(release));
         next.retarget(next.last_release, now)?;
+        next.forced = force.then_some(next.target);
         next.samples()?;
         Ok(next)
     }
@@ -361,7 +391,7 @@ impl Installation {
 
     pub(crate) fn retarget(&mut self, release: u32, now: u64) -> Result<(), Error> {
         let before = self.release().shapes.clone();
-        (self.target, self.changed_ms) = (release, now);
+        (self.target, self.changed_ms, self.forced) = (release, now, None);
         self.rescale(&before);
         self.check_hand_overs()
     }
@@ -416,6 +446,17 @@ impl Installation {
 
     pub(crate) fn owns(&self, claim: &str) -> bool {
         claim.rsplit_once('/').is_some_and(|(role, _)| role == self.role)
+    }
+
+    /// A name that is safe in paths and lists.
+    pub(crate) fn failure_domain(&self, agent: &Agent) -> String {
+        let name =
+            agent.value("@zone").filter(|zone| self.by_zone && !zone.is_empty()).unwrap_or(&agent.host);
+        let safe = |byte: u8| match byte.is_ascii_alphanumeric() || b".-".contains(&byte) {
+            true => char::from(byte).to_string(),
+            false => format!("_{byte:02x}"),
+        };
+        name.bytes().map(safe).collect()
     }
 
     pub(crate) fn dns(&self, id: &PodId) -> String {

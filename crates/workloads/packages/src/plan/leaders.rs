@@ -8,7 +8,7 @@ use crate::plan::copies::{Data, Recovery, Replication};
 use crate::plan::format::HookKind;
 use crate::plan::installation::{Goal, Pod};
 use crate::plan::records::State;
-use crate::plan::{AgentState, Installation, PodId, Survey, TaskName, TaskState};
+use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 
 /// The task that was chosen to lead. It is stored before `lead` runs, so that a failover cannot choose a second one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +123,7 @@ impl<'a> Survey<'a> {
         let pod = &self.installation.pods[id];
         pod.replacing
             || (pod.goal == Goal::Empty && self.installation.must_pass_lead(id))
-            || self.agent(id).is_some_and(|agent| agent.state() == AgentState::Draining)
+            || self.must_vacate(id)
     }
 
     /// Whether the task is next to lead, once it has passed its probe. The masters list a task as running for a while
@@ -181,7 +181,10 @@ impl<'a> Survey<'a> {
                     leader.successor =
                         checked.map(|it| it.pod.index).or_else(|| leader.successor.filter(is_able));
                 });
-                if checked.is_some() {
+                if let Some(task) = checked {
+                    let warning =
+                        self.hook(&task.pod, HookKind::Follows, task).1.and_then(|it| it.warning.clone());
+                    next.pods.entry(task.pod.clone()).and_modify(|pod| pod.warning = warning);
                     next.renew(id);
                 }
             } else if let Some(task) = self.choose(kind) {

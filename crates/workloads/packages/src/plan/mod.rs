@@ -9,10 +9,12 @@ mod actual;
 mod context;
 mod copies;
 mod describe;
+mod disruption;
 mod failover;
 mod format;
 mod installation;
 mod leaders;
+mod links;
 mod orders;
 mod origin;
 mod place;
@@ -29,6 +31,7 @@ mod switchover;
 #[cfg(test)]
 mod tests;
 mod upgrade;
+mod upkeep;
 mod warnings;
 
 pub use act::{Actions, Hook, Launch, Operation, Step};

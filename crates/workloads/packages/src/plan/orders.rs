@@ -125,7 +125,7 @@ impl Installation {
             (Verb::Start | Verb::Restart | Verb::Stop, _) => {
                 let pod = next.renew(id);
                 pod.cancel_replacement();
-                pod.notices.clear();
+                (pod.notices, pod.warning) = Default::default();
                 pod.goal = if verb == Verb::Stop { Goal::Stop } else { Goal::Run };
             }
             (Verb::Promote, _) => next.promote(id, accepts_loss).map_err(Error::Conflict)?,

@@ -145,6 +145,7 @@ impl<'a> Survey<'a> {
         };
         let volume = match agent.state() {
             AgentState::Away => return Some(format!("its agent {host} is not connected")),
+            _ if self.is_moving(id) => return Some(format!("its volume {claim} is being moved")),
             AgentState::Open if needs_volume => self.volume(id),
             AgentState::Open => return None,
             _ => return Some(format!("its agent {host} is drained or deactivated")),
@@ -273,7 +274,7 @@ impl<'a, 'b> Placer<'a, 'b> {
         Ok(is_due.then_some(Step { agent: home, claim, operation: Operation::Reserve { amount, create } }))
     }
 
-    /// The agent with room that has no GPUs to waste, then the fewest pods of the type, then the pod's former ports,
+    /// The agent with room that has no GPUs to waste, then the fewest pods of the type, also in its zone, then the pod's former ports,
     /// then the fewest pods of the package, then the most memory.
     pub(crate) fn choose(&self, id: &PodId) -> Result<AgentId, String> {
         let fit = self.fit(id);
@@ -292,7 +293,15 @@ impl<'a, 'b> Placer<'a, 'b> {
                         (self.load(id, agent), self.survey.former_ports(id, agent).is_none());
                     best = best
                         .into_iter()
-                        .chain([(fit.wastes_gpus(agent), peers, changes_ports, pods, memory, agent.id)])
+                        .chain([(
+                            fit.wastes_gpus(agent),
+                            peers,
+                            self.zone_load(id, agent),
+                            changes_ports,
+                            pods,
+                            memory,
+                            agent.id,
+                        )])
                         .min();
                 } else {
                     closest = closest.into_iter().chain([(lacks.len(), memory, lacks, &agent.host)]).min();
@@ -335,6 +344,15 @@ impl<'a, 'b> Placer<'a, 'b> {
     fn load(&self, id: &PodId, agent: &Agent) -> (usize, usize) {
         let pods = self.neighbors.get(&agent.id).map_or(&[][..], Vec::as_slice);
         (pods.iter().filter(|other| other.kind == id.kind).count(), pods.len())
+    }
+
+    fn zone_load(&self, id: &PodId, agent: &Agent) -> usize {
+        let used = self
+            .neighbors
+            .keys()
+            .filter(|_| self.survey.installation.by_zone)
+            .filter_map(|it| self.cluster.agent(*it));
+        used.filter(|it| it.value("@zone") == agent.value("@zone")).map(|it| self.load(id, it).0).sum()
     }
 
     /// Why a pod cannot go to an agent, even if tasks were preempted there.

@@ -98,6 +98,19 @@ impl Release {
         Self::try_from(Stored { package, given, options })
     }
 
+    /// This release with the defaults for a new installation on so many machines.
+    pub(crate) fn sized_for(self, machines: usize) -> Result<Self, Error> {
+        let mut given = serde_json::json!({});
+        let has = |(kind, least): (&String, &u32)| self.shapes.get(kind).is_some_and(|it| it.count >= *least);
+        for rule in
+            self.plan.install_defaults.iter().filter(|it| machines >= it.machines && it.pods.iter().all(has))
+        {
+            crate::merge(&mut given, &rule.options.clone().into());
+        }
+        crate::merge(&mut given, &self.given);
+        if given == self.given { Ok(self) } else { Self::new(self.package, given) }
+    }
+
     /// This release with the values that keep the behavior of `earlier`, for options that are new.
     pub(crate) fn following(self, earlier: &Self) -> Result<Self, Error> {
         let mut given = self.given.clone();

@@ -14,7 +14,6 @@ use proffer_types::record::TaskSpec;
 use proffer_types::text::unhex;
 use proffer_types::volume::Mount;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 use crate::plan::format::{self, Argument, HookKind, PodType};
 use crate::plan::release::text;
@@ -127,8 +126,8 @@ impl<'a> Renderer<'a> {
             });
         }
         let once = self.fill(id, definition, &mut spec).map_err(|why| in_plan(id, &why))?;
-        let digest = Sha256::digest(serde_json::json!([spec.argv, spec.env, watched]).to_string());
-        let fingerprint = digest[..5].iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
+        watched.extend(self.installation.redirections().cloned());
+        let fingerprint = super::upkeep::fingerprint(&serde_json::json!([spec.argv, spec.env, watched]));
 
         Ok(Rendered { spec, disk_bytes: self.release.shapes[&id.kind].disk_bytes, fingerprint, once })
     }

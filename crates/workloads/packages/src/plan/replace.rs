@@ -64,8 +64,7 @@ impl Installation {
             return Ok(false);
         } else if !is_shared {
             format!(
-                "{id} has the only copy of its data, and {name} cannot move it. Move the volume with `proffer volume \
-                 backup` and `proffer volume restore`"
+                "{id} has the only copy of its data, and {name} cannot move it. Move the volume with `proffer volume move`"
             )
         } else if !self.peers(id).any(|(_, it)| it.is_member() && it.started) {
             format!("{id} has the only copy of its data. Add and start another {kind} pod to take it over")

@@ -49,6 +49,8 @@ impl Survey<'_> {
             Self::origins,
             Self::leaders,
             Self::progress,
+            Self::upkeep,
+            Self::evictions,
             Self::rollbacks,
             Self::turns,
         ];
@@ -140,6 +142,12 @@ impl Survey<'_> {
             let place = pod.place.get_or_insert_with(|| Place { agent: home, ..Place::default() });
             let Some(agent) = cluster.agent(home) else { continue };
             place.address.clone_from(&agent.address);
+            place.domain = self.installation.failure_domain(agent);
+            if pod.first_domain.is_empty()
+                || (!old.has_volume && old.replaces.as_ref().is_none_or(|it| it.agent != home))
+            {
+                pod.first_domain.clone_from(&place.domain);
+            }
             let held = agent.reserved.get(&holder).map(|it| it.ports().clone()).unwrap_or_default();
             let available = held.union(agent.unreserved().ports());
             let is_available =

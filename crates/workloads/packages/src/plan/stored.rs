@@ -37,11 +37,14 @@ impl Installation {
             it.failover.is_some()
                 || it.keep_lead
                 || it.keep_ports
-                || it.hook(HookKind::BeforeUpdate).is_some()
+                || [HookKind::BeforeUpdate, HookKind::CleanUp, HookKind::Refresh]
+                    .iter()
+                    .any(|hook| it.hook(*hook).is_some())
         };
         if self.releases.values().map(|release| &release.plan).any(|plan| {
             plan.auto_rollback
                 || !plan.upgrade_defaults.is_empty()
+                || !plan.install_defaults.is_empty()
                 || plan.pod.values().any(is_newer)
                 || plan.endpoints.values().any(|it| it.leader_vip.is_some())
         }) {

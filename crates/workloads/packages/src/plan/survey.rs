@@ -155,6 +155,8 @@ impl<'a> Survey<'a> {
             HookKind::CaughtUp | HookKind::WaitFor => {
                 self.installation.leaders.get(&id.kind).and_then(|it| it.revision).unwrap_or(0)
             }
+            HookKind::CleanUp => self.installation.membership(&id.kind),
+            HookKind::Refresh => super::upkeep::fingerprint(&serde_json::json!(self.command(id, kind))),
             _ if task.pod == *id => task.epoch,
             _ => self.installation.pods[id].epoch,
         };
@@ -280,6 +282,23 @@ impl<'a> Survey<'a> {
 
         let starts = if serial { usize::from(busy.is_none()) } else { fresh.len() };
         turn.start.extend(fresh.iter().take(starts).map(|(id, _)| *id));
+        // A hook that keeps failing may need peers that still have the earlier address of a pod that has moved.
+        let is_stuck = |id: &PodId| {
+            let failures = if self.is_good(id) { HookKind::CaughtUp } else { HookKind::AfterReady };
+            self.ready(id).is_some() && self.failures(id, failures) > 1
+        };
+        let is_misled = |id: &&'a PodId| {
+            self.installation.replication(kind) != Replication::Leader
+                && self.installation.pods[*id].release == self.installation.target
+                && turn.drifts[id] == Drift::Restart
+                && started.iter().any(|(id, _)| is_stuck(id) && !is_due(id))
+                && started.iter().all(|(id, _)| is_stuck(id) || (self.is_good(id) && !is_behind(id)))
+                && self.obstacle(id).is_none()
+        };
+        if let Some(id) = next.filter(is_misled) {
+            turn.go.push((id, true));
+            return next;
+        }
         if let Some(blocker) = busy.or_else(|| fresh.first().map(|(id, _)| *id)) {
             return Some(blocker);
         }
@@ -300,8 +319,9 @@ impl<'a> Survey<'a> {
         if let Some(behind) = behind.filter(|_| next.is_some_and(|id| self.is_good(id) && !is_behind(id))) {
             return Some(behind);
         }
-        let is_prepared = |id: &PodId| {
+        let is_prepared = |id: &'a PodId| {
             self.has_room(id)
+                && self.why_not_updated(id).is_none()
                 && self.pulling(id).is_none()
                 && self.unchecked(id).is_none()
                 && !self.is_growing(id)

@@ -1,7 +1,7 @@
 //! Planned moves of the lead. The successor is checked before the leader stops, and again before it is promoted.
 
 use crate::plan::format::HookKind;
-use crate::plan::{AgentState, Installation, PodId, Survey, TaskName, TaskState};
+use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 
 /// The first failure may be that of the connection to the agent.
 const ATTEMPTS: u32 = 2;
@@ -24,7 +24,7 @@ impl<'a> Survey<'a> {
             let Some(name) = TaskName::parse(&leader.task) else { continue };
             let Some(pod) = self.installation.pods.get(&name.pod) else { continue };
             let is_ordered = pod.epoch != name.epoch || !pod.runs() || self.actual.shutdowns.contains(&name);
-            let is_drained = self.agent(&name.pod).is_some_and(|it| it.state() == AgentState::Draining);
+            let is_drained = self.must_vacate(&name.pod);
             let task = self.leader(kind).map(|(name, _)| &self.actual.tasks[name]);
             let is_reachable = match task {
                 Some(task) => !self.is_away(task),

@@ -1,8 +1,7 @@
 //! What an operator should know about an installation, although nothing waits for it.
 
-use std::collections::BTreeSet;
-
 use crate::plan::copies::Replication;
+use crate::plan::format::HookKind;
 use crate::plan::installation::Pod;
 use crate::plan::{Installation, PodId, Survey};
 
@@ -22,7 +21,9 @@ impl Pod {
 impl Installation {
     /// Further warnings, which may contain the output of hooks.
     pub fn notices(&self) -> impl Iterator<Item = String> {
-        self.present().flat_map(|(id, pod)| pod.notices.iter().map(move |notice| format!("{id}: {notice}")))
+        self.present().flat_map(|(id, pod)| {
+            pod.notices.iter().chain(&pod.warning).map(move |notice| format!("{id}: {notice}"))
+        })
     }
 }
 
@@ -31,6 +32,26 @@ impl Survey<'_> {
         let (name, percent) = (&self.installation.name, self.volume(id)?.used_percent);
         (percent >= WARNING_PERCENT).then(|| {
             format!("its volume is {percent}% full; raise its size with `proffer package upgrade {name}`")
+        })
+    }
+
+    fn single_point_of_failure(&self, kind: &str) -> Option<String> {
+        let (installation, name) = (self.installation, &self.installation.name);
+        let members = installation.of_kind(kind).filter(|(_, pod)| pod.is_member());
+        let placed = Vec::from_iter(members.filter_map(|(id, _)| Some((id, &self.agent(id)?.host))));
+        let count = |host: &String| placed.iter().filter(|(_, other)| *other == host).count();
+        let (id, host) = *placed.iter().max_by_key(|(_, host)| count(host))?;
+        let (most, all, definition) = (count(host), placed.len(), installation.definition(id).0);
+        Some(match () {
+            () if all == 1 => format!("{id} is the only {kind} pod, so the loss of {host} would stop {name}"),
+            () if most == all => format!("all {kind} pods are on {host}, whose loss would stop them"),
+            () if definition.hook(HookKind::Lead).is_some() && !installation.fails_over(kind) => {
+                format!("the {kind} pods have no failover, so the loss of one machine can stop {name}")
+            }
+            () if most * 2 + usize::from(definition.quorum) > all => {
+                format!("{most} of {all} {kind} pods are on {host}, whose loss can stop {name}")
+            }
+            () => return None,
         })
     }
 
@@ -53,10 +74,7 @@ impl Survey<'_> {
             .filter(|it| installation.replication(it) != Replication::None)
         {
             let members = || installation.of_kind(kind).filter(|(_, pod)| pod.is_member());
-            let hosts = Vec::from_iter(members().filter_map(|(id, _)| Some(&self.agent(id)?.host)));
-            if hosts.len() > 1 && BTreeSet::from_iter(&hosts).len() == 1 {
-                warnings.push(format!("all {kind} pods are on {}, whose loss would stop them", hosts[0]));
-            }
+            warnings.extend(self.single_point_of_failure(kind));
             if let Some((task, _)) = self.leader(kind).filter(|_| {
                 members().any(|(id, _)| !self.is_awaited(id) && installation.pods[id].data.is_behind())
             }) {

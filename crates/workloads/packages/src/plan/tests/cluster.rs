@@ -119,6 +119,17 @@ impl Cluster {
         self.masters.create(agent, NewVolume { name: name.into(), bytes, ..NewVolume::default() });
     }
 
+    /// Commits the move of an idle volume, or else cancels it.
+    pub(super) fn end_move(&mut self, name: &str, to: AgentId) {
+        let is_possible = self.tasks.values().all(|task| task.claim != name)
+            && self.masters.agent(to).state() == AgentState::Open;
+        let Some(volume) = self.masters.volumes.get_mut(name) else { return };
+        if std::mem::take(&mut volume.moving) && is_possible && volume.is_usable() {
+            volume.agent = to;
+            self.log.push(format!("> moved {name} to {to:?}"));
+        }
+    }
+
     /// What the masters report.
     pub(super) fn listed(&self) -> proffer_cluster::Cluster {
         self.masters.observe(self.tasks.iter().map(|(name, task)| {
@@ -315,7 +326,8 @@ impl Cluster {
                 assert!(!is_used, "{claim} has two tasks");
                 assert!(
                     launch.spec.container.persistent.is_empty()
-                        || self.masters.volumes[&claim].agent == number
+                        || (self.masters.volumes[&claim].agent == number
+                            && !self.masters.volumes[&claim].moving)
                 );
                 self.last_id += 1;
                 let (name, state) = (TaskName { nonce: self.last_id, ..launch.task }, TaskState::Starting);

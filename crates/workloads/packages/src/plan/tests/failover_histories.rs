@@ -16,7 +16,7 @@ use super::system::Writes;
 use crate::plan::records::PodData;
 use crate::plan::{AgentState, Hook, Release, TaskName, TaskState, Verb};
 
-const FAILOVER: &str = "max = 2\nunique = true\nfailover = true\nkeep_lead = true\nwait_for = { command = ['wait_for', \
+pub(super) const FAILOVER: &str = "max = 2\nunique = true\nfailover = true\nkeep_lead = true\nwait_for = { command = ['wait_for', \
     '{{leader.db.revision}}', '{{#pods.db}}{{#awaited}}{{name}}{{/awaited}}{{/pods.db}}'] }";
 
 struct History {

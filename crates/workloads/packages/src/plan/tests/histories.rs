@@ -93,6 +93,7 @@ struct History {
     has_disasters: bool,
     /// Whether a pod has left without a hand-over. If it led, its follower may have become stale since.
     was_forced: bool,
+    has_moves: bool,
 }
 
 impl History {
@@ -108,6 +109,7 @@ impl History {
             backup: None,
             has_disasters: seed % 2 == 1,
             was_forced: false,
+            has_moves: seed % 4 < 2,
         }
     }
 
@@ -325,8 +327,20 @@ impl History {
                 self.cluster.on(agent).iter().for_each(|name| self.cluster.set(name, ended("drained")));
             }
             6 if self.system.kind == Kind::AsyncPair && self.is_installed() => self.cut_replication(),
+            7 if self.random.is_multiple_of(2) && self.has_moves => self.move_volume(agent),
             _ => self.heal(),
         }
+    }
+
+    fn move_volume(&mut self, to: proffer_types::AgentId) {
+        let Some(name) = self.pick(Vec::from_iter(self.cluster.masters.volumes.keys().cloned())) else {
+            return;
+        };
+        self.say(format_args!("move {name}"));
+        self.cluster.masters.volumes.get_mut(&name).unwrap().moving = true;
+        let events = [2, 8, 60][self.below(3)];
+        self.advance(events);
+        self.cluster.end_move(&name, to);
     }
 
     /// Only planned stops happen meanwhile, because a crash may lose asynchronous commits.

@@ -1,5 +1,6 @@
 mod cluster;
 mod copies;
+mod disruptions;
 mod failover_histories;
 mod failures;
 mod histories;
@@ -10,6 +11,7 @@ mod replacement;
 mod switchover;
 mod system;
 mod upgrades;
+mod upkeep;
 
 use crate::Package;
 use serde_json::{Value, json};

@@ -1,0 +1,301 @@
+//! `proffer volume move`. The masters fence the volume and exchange it for its copy; this command carries the data.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use proffer_client::backups::BackupPiece;
+use proffer_client::volumes::{Volume, VolumeFilter, VolumeMove};
+use proffer_marathon::Claim;
+use proffer_types::claim::{MOVE_LEASE_MS, MoveStep};
+use proffer_types::framework::SERVICES_NAME;
+use proffer_types::volume::VolumeState;
+use proffer_types::{AgentId, Resources, Role};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{Instant, sleep};
+
+use super::pod_volume::{self, Waits};
+use super::{Cluster, volume};
+use crate::args::Format;
+use crate::args::volume::MoveArgs;
+use crate::fail::{Code, Failure};
+use crate::render::{Out, tell, text};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// For an agent to reconnect or to report, and for a task to be launched on the moved volume.
+const PATIENCE: Duration = Duration::from_secs(45);
+/// A change of the leader or an agent's restart aborts a transfer.
+const ATTEMPTS: u32 = 3;
+
+pub(super) async fn run(cluster: &Cluster, args: &MoveArgs, out: &Out) -> Result<(), Failure> {
+    let (groups, mut names) = (select(cluster, args).await?, Vec::new());
+    let to = match &args.to {
+        Some(given) => Some(volume::agent(cluster, given).await?),
+        None => None,
+    };
+    let listen = |kind| {
+        signal(kind).map_err(|error| Failure::new(Code::Failed, format!("cannot handle signals: {error}")))
+    };
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    for group in &groups {
+        names.extend(group.iter().map(|it| &it.name));
+        let mut mover = Mover { cluster, started: Vec::new() };
+        let Some(to) = to else {
+            mover.cancel(group).await?;
+            continue;
+        };
+        let result = tokio::select! {
+            result = mover.run(group, to, args) => result,
+            _ = interrupt.recv() => Err(Failure::new(Code::Failed, "interrupted")),
+            _ = terminate.recv() => Err(Failure::new(Code::Failed, "terminated")),
+        };
+        if let Err(failure) = result {
+            return Err(mover.undo(failure).await);
+        }
+    }
+    if out.format() == Format::Table {
+        return Ok(());
+    }
+    let mut volumes = volume::list(cluster, &VolumeFilter::default()).await?;
+    volumes.retain(|it| names.contains(&&it.name) && it.state != VolumeState::Destroying);
+    out.list(&volumes)
+}
+
+/// The volumes to move, grouped by the instance that needs them on one agent.
+async fn select(cluster: &Cluster, args: &MoveArgs) -> Result<Vec<Vec<Volume>>, Failure> {
+    let key = |it: &Volume| {
+        let owner = it.name.rsplit('/').next().and_then(Claim::owner);
+        (it.role.clone(), owner.ok_or_else(|| it.name.clone()))
+    };
+    let (mut filter, mut named) = (VolumeFilter::default(), None);
+    if let Some(name) = &args.volume {
+        pod_volume::check(cluster, name, true).await?;
+        (filter.role, named) = (Some(name.role().clone()), Some(volume::read(cluster, name).await?.row));
+    } else if let Some(from) = &args.from {
+        filter.agent = Some(volume::agent(cluster, from).await?);
+    }
+    let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for row in cluster.admin.volumes(&filter).await? {
+        let is_ready = row.state == VolumeState::Ready;
+        if named.as_ref().map_or(is_ready, |it| it.uid == row.uid || (is_ready && key(it) == key(&row))) {
+            groups.entry(key(&row)).or_default().push(row);
+        } else if named.is_none() && row.state != VolumeState::Destroying {
+            tell!("warning: volume {} stays, because it is {}", row.name, row.state);
+        }
+    }
+    if groups.is_empty() && !cluster.quiet {
+        tell!("there is no volume to move");
+    }
+    Ok(groups.into_values().collect())
+}
+
+struct Mover<'a> {
+    cluster: &'a Cluster,
+    /// The moves that are not committed: the original, and the uid of its copy.
+    started: Vec<(&'a Volume, u64)>,
+}
+
+impl<'a> Mover<'a> {
+    fn say(&self, line: &str) {
+        if !self.cluster.quiet {
+            tell!("{}", text::clean(line));
+        }
+    }
+
+    async fn step(&self, volume: &Volume, step: MoveStep) -> Result<(), Failure> {
+        self.cluster.admin.move_volume(&volume.name, &step).await.map_err(|error| {
+            match volume::refusal(error) {
+                // The general advice is for creating and destroying volumes.
+                failure if matches!(failure.code, Code::Conflict | Code::NotFound) => failure.next(""),
+                failure => failure,
+            }
+        })
+    }
+
+    /// The volume's present record, if it is being moved.
+    async fn progress(&self, volume: &Volume) -> Result<Option<(Volume, VolumeMove)>, Failure> {
+        let filter = VolumeFilter { agent: Some(AgentId(volume.agent_id)), ..VolumeFilter::default() };
+        let found = self
+            .cluster
+            .admin
+            .volumes_with_moves(&filter)
+            .await?
+            .into_iter()
+            .find(|it| it.0.uid == volume.uid);
+        Ok(found.and_then(|(row, moves)| Some((row, moves.filter(|it| it.copy_uid != 0)?))))
+    }
+
+    async fn moving(&self, volume: &Volume) -> Result<(Volume, VolumeMove), Failure> {
+        let ended = || {
+            Failure::new(
+                Code::Conflict,
+                format!("the move of volume {} was cancelled, or has expired", volume.name),
+            )
+        };
+        self.progress(volume).await?.ok_or_else(ended)
+    }
+
+    async fn cancel(&self, group: &[Volume]) -> Result<(), Failure> {
+        for volume in group {
+            match self.progress(volume).await? {
+                Some((_, moves)) => {
+                    self.step(volume, MoveStep::Cancel(Some(moves.copy_uid))).await?;
+                    self.say(&format!("volume {} stays on {}", volume.name, volume.hostname));
+                }
+                None => self.say(&format!("volume {} is not being moved", volume.name)),
+            }
+        }
+        Ok(())
+    }
+
+    async fn undo(&self, failure: Failure) -> Failure {
+        for (volume @ Volume { name, hostname, .. }, copy) in &self.started {
+            match self.step(volume, MoveStep::Cancel(Some(*copy))).await {
+                Ok(()) => self.say(&format!("volume {name} stays on {hostname}")),
+                Err(_) => self.say(&format!(
+                    "see `proffer volume show {name}`; an unfinished move expires within a minute"
+                )),
+            }
+        }
+        failure
+    }
+
+    async fn run(&mut self, group: &'a [Volume], to: AgentId, args: &MoveArgs) -> Result<(), Failure> {
+        for volume in group {
+            let disk = args.disk.clone().unwrap_or_else(|| volume.disk.clone());
+            if (volume.agent_id, &volume.disk) == (to.0, &disk) {
+                self.say(&format!("volume {} is on {} already", volume.name, volume.hostname));
+                continue;
+            }
+            self.step(volume, MoveStep::Start { to, disk: Some(disk), force: args.force }).await?;
+            let (_, moves) = self.moving(volume).await?;
+            self.started.push((volume, moves.copy_uid));
+        }
+        let moved = self.started.clone();
+        let transfers = async {
+            for (volume, uid) in &moved {
+                self.transfer(volume, &Volume { uid: *uid, ..Volume::clone(volume) }).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = transfers => result,
+            failure = self.renew() => Err(failure),
+        }?;
+        for (volume, copy) in &moved {
+            self.step(volume, MoveStep::Commit(*copy)).await?;
+            self.started.remove(0);
+            self.say(&format!("moved volume {} to {}", volume.name, args.to.as_deref().unwrap_or_default()));
+        }
+        if let Some((volume, _)) = moved.first() {
+            self.release(volume).await;
+        }
+        match moved.first().filter(|_| !args.force) {
+            Some((volume, _)) => self.await_restart(volume).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn renew(&self) -> Failure {
+        loop {
+            sleep(Duration::from_millis(MOVE_LEASE_MS / 4)).await;
+            for (volume, copy) in &self.started {
+                match self.step(volume, MoveStep::Renew(*copy)).await {
+                    Err(failure) if failure.code != Code::Unavailable => return failure,
+                    _ => {}
+                }
+            }
+        }
+    }
+
+    async fn transfer(&self, source: &Volume, copy: &Volume) -> Result<(), Failure> {
+        let (name, mut waits) = (&source.name, Waits::default());
+        if source.in_use {
+            self.say(&format!("waiting for the tasks that use volume {name} to stop"));
+        }
+        while self.moving(source).await?.0.in_use {
+            waits.report(self.cluster, |pod| pod.volume.as_ref() == Some(name)).await;
+            sleep(POLL_INTERVAL).await;
+        }
+        for attempt in 1.. {
+            match self.copy(source, copy).await {
+                Ok(()) => break,
+                Err(failure) if attempt == ATTEMPTS || failure.code != Code::Unavailable => {
+                    return Err(failure);
+                }
+                Err(failure) => self.say(&format!("{}; trying again", failure.what)),
+            }
+            sleep(Duration::from_secs(3) * attempt).await;
+        }
+        Ok(())
+    }
+
+    async fn copy(&self, source: &Volume, copy: &Volume) -> Result<(), Failure> {
+        let (admin, name) = (&self.cluster.admin, &source.name);
+        if !self.moving(source).await?.1.copied {
+            self.say(&format!("copying volume {name}"));
+            let mut reader = admin.back_up_volume(source, false).await?;
+            let writer = admin.restore_volume(copy).await?;
+            while let BackupPiece::Data(data) = reader.next().await?
+                && writer.send(data).await
+            {}
+            writer.finish().await?;
+        }
+        let deadline = Instant::now() + PATIENCE;
+        while !self.moving(source).await?.1.copied {
+            if Instant::now() > deadline {
+                return Err(Failure::new(
+                    Code::Unavailable,
+                    format!("the new agent has not reported volume {name}"),
+                ));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.say(&format!("verifying the copy of {name}"));
+        let (mut original, mut copied) =
+            tokio::try_join!(admin.volume_manifest(source), admin.volume_manifest(copy))?;
+        loop {
+            match tokio::try_join!(original.next(), copied.next())? {
+                (one, other) if one != other => {
+                    return Err(Failure::new(
+                        Code::Failed,
+                        format!("the copy of volume {name} differs from the original"),
+                    )
+                    .next("check the new agent's disk, and that both agents have this version of proffer"));
+                }
+                (BackupPiece::End(_), _) => return Ok(()),
+                _ => {}
+            }
+        }
+    }
+
+    /// A service returns a reservation only with an offer, so on a drained agent that would keep counting against its limit.
+    async fn release(&self, old: &Volume) -> Option<()> {
+        let (role, name) = old.name.rsplit_once('/')?;
+        let (service, number) = Claim::owner(name)?;
+        let labels = [("proffer-owner".to_owned(), format!("service:{}.{number}", service.safe()))].into();
+        self.cluster
+            .admin
+            .unreserve(AgentId(old.agent_id), &Role::new(role).ok()?, &Resources::new(), labels)
+            .await
+            .ok()
+    }
+
+    /// A constraint or a taken port can keep a service from following its volume.
+    async fn await_restart(&self, old: &Volume) -> Result<(), Failure> {
+        let is_managed = old.framework_name == SERVICES_NAME
+            && old.users.iter().any(|it| it.framework_id == old.framework_id);
+        let (name, deadline) = (&old.name, Instant::now() + PATIENCE);
+        while is_managed && !self.cluster.admin.volume(name).await?.in_use {
+            if Instant::now() > deadline {
+                let next = format!(
+                    "`proffer service list` says why; `proffer volume move {name} --to {}` moves it back",
+                    old.hostname
+                );
+                let what = format!("volume {name} was moved, but its task has not started there");
+                return Err(Failure::new(Code::Failed, what).next(text::clean(&next)));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}

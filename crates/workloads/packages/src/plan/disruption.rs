@@ -1,0 +1,121 @@
+//! When a drain, a move or an update may stop a pod.
+//!
+//! A stop is stored as a new epoch, in which the pod is not proven. That keeps its peers running, also after a failover.
+
+use crate::plan::copies::{Data, Replication};
+use crate::plan::installation::{Goal, Pod};
+use crate::plan::records::State;
+use crate::plan::{AgentState, Installation, PodId, Survey};
+
+impl<'a> Survey<'a> {
+    pub(crate) fn is_moving(&self, id: &PodId) -> bool {
+        self.volume(id).is_some_and(|volume| volume.moving)
+    }
+
+    /// Whether a drain or a move wants the pod's task to end.
+    pub(crate) fn must_vacate(&self, id: &PodId) -> bool {
+        self.agent(id).is_some_and(|agent| agent.state() == AgentState::Draining) || self.is_moving(id)
+    }
+
+    /// The other pods of the type that have taken part in the system.
+    fn partners(&self, id: &'a PodId) -> impl Iterator<Item = (&'a PodId, &'a Pod)> {
+        let is_replicated = self.installation.replication(&id.kind) != Replication::None;
+        self.installation
+            .peers(id)
+            .filter(move |(_, pod)| is_replicated && pod.is_member() && pod.data != Data::New)
+    }
+
+    /// Whether the pod is known to serve with all writes.
+    pub(crate) fn is_reliable(&self, id: &PodId) -> bool {
+        self.is_good(id)
+            && self.installation.pods[id].data.is_current()
+            && self.task(id).is_some_and(|(_, task)| !self.is_away(task) && !self.is_silent(task))
+    }
+
+    /// Whether commits wait while a follower is absent.
+    pub(crate) fn needs_all(&self, id: &PodId) -> bool {
+        let installation = self.installation;
+        installation.definition(id).0.synchronous
+            && !installation.fails_over(&id.kind)
+            && !installation.has_shared_log(&id.kind)
+    }
+
+    /// Whether the system serves with `left` of the type's pods.
+    fn serves_with(&self, id: &'a PodId, left: usize) -> bool {
+        match self.installation.replication(&id.kind) {
+            Replication::None => false,
+            Replication::Leader => left > 0 && !self.needs_all(id),
+            Replication::Peers if self.installation.definition(id).0.quorum => {
+                left * 2 > self.partners(id).count() + 1
+            }
+            Replication::Peers => left > 1,
+        }
+    }
+
+    /// `Ok` if the pod has to stop now, and otherwise what that waits for. `None` if it does not have to stop.
+    pub(crate) fn eviction(&self, id: &'a PodId) -> Option<Result<(), String>> {
+        let (installation, agent) = (self.installation, self.agent(id)?);
+        self.task(id).filter(|(_, task)| self.must_vacate(id) && !self.is_away(task))?;
+        self.volume(id)?;
+        let (pod, is_moving) = (&installation.pods[id], self.is_moving(id));
+        let cause = if is_moving {
+            "the move of its volume".to_owned()
+        } else {
+            format!("the drain of {}", agent.host)
+        };
+        let waits = |what: String| Some(Err(format!("{cause} waits for {what}")));
+        let has_leader = installation.replication(&id.kind) == Replication::Leader;
+        let leads = has_leader && installation.leader_index(&id.kind) == Some(id.index);
+        let is_due = is_moving || agent.overdue;
+        // A follower with all writes is not ready between two leaders, and is about to be needed.
+        let is_idle = self.ready(id).is_none() && is_due && (!has_leader || leads);
+        if is_idle || (has_leader && !leads && !pod.data.is_current()) {
+            return Some(Ok(()));
+        } else if pod.goal == Goal::Empty || pod.replacing {
+            return waits("its hand-over".into());
+        }
+        let stays = |other: &&PodId| !agent.draining || self.agent(other).is_none_or(|it| it.id != agent.id);
+        let staying = Vec::from_iter(self.partners(id).map(|(other, _)| other).filter(stays));
+        if let Some(other) = staying.iter().find(|other| !self.is_reliable(other)) {
+            return waits(format!("{other} to be ready and current"));
+        } else if has_leader && !staying.is_empty() && (leads || !self.is_led(&id.kind)) {
+            return waits(format!("another {} pod to take the lead", id.kind));
+        } else if !is_due && !self.serves_with(id, staying.len()) {
+            return waits(format!(
+                "its deadline, because {} may not serve without this pod",
+                installation.name
+            ));
+        }
+        let stopping = self.all_tasks().find(|(name, task)| {
+            self.task(&name.pod).is_none_or(|(own, _)| own != *name) && !self.is_away(task)
+        });
+        stopping.map_or(Some(Ok(())), |(name, _)| waits(format!("{} to stop", name.pod)))
+    }
+
+    /// Stops one pod. Later phases go first, because they may need the earlier ones to shut down cleanly, and leaders last.
+    pub(crate) fn evictions(&self, next: &mut Installation) {
+        let installation = self.installation;
+        let due = installation.present().map(|(id, _)| id).filter(|id| self.eviction(id) == Some(Ok(())));
+        let first = due.max_by_key(|id| {
+            let phase = installation.release().plan.phases().position(|(kind, _)| kind == id.kind);
+            (phase, installation.leader_index(&id.kind) != Some(id.index))
+        });
+        if let Some(id) = first.filter(|_| installation.state == State::Installed) {
+            next.renew(id);
+        }
+    }
+
+    /// Why an update leaves this serving pod running, although it is its turn.
+    pub(crate) fn why_not_updated(&self, id: &'a PodId) -> Option<String> {
+        let installation = self.installation;
+        if !self.is_good(id) || installation.forced == Some(installation.target) {
+            return None;
+        }
+        let is_tolerant = installation.replication(&id.kind) == Replication::Peers
+            && installation.pods[id].release != installation.target
+            && self.serves_with(id, self.partners(id).count());
+        let stopped = self.partners(id).find(|(_, pod)| is_tolerant && pod.goal == Goal::Stop);
+        let why = self.obstacle(id).or_else(|| Some(format!("{} is stopped", stopped?.0)))?;
+        Some(format!("its update waits, because {why}; `upgrade --force` stops it regardless"))
+    }
+}
