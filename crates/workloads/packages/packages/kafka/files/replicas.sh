@@ -1,13 +1,14 @@
 # replicas.sh catch-up
-# replicas.sh join|leave|hand-over MEMBERS READY LEAVING, each a list of broker ids.
+# replicas.sh join|leave|hand-over MEMBERS READY LEAVING RACKS: three lists of broker ids, and one of ID=RACK.
 #
 # join: starts adding replicas, up to three, to the internal topics and to those that have one on each broker. Kafka never
 # changes a topic's replication by itself, so they would be lost with the first broker. It does not wait for other brokers.
+# It also moves replicas that share a rack to a rack without one.
 # catch-up: waits until all replicas on this broker are in sync.
 # leave: moves all replicas off this broker.
 # hand-over: moves the partitions that have no other replica, and waits until the rest are in sync on another broker.
 set -eu
-mode=$1 members=${2:-} ready=${3:-} leaving=${4:-} self=$POD_INDEX
+mode=$1 members=${2:-} ready=${3:-} leaving=${4:-} racks=${5:-} self=$POD_INDEX
 state=/tmp/partitions.$mode plan=/tmp/reassignment.$mode
 tool() { sh /etc/kafka/tool.sh "$@"; }
 fail() { echo "$*" >&2; exit 1; }
@@ -25,9 +26,23 @@ describe() {
 
 # Starts the moves that are due. Brokers that were removed with --force lose their replicas too.
 reassign() {
-    awk -v mode="$mode" -v self="$self" -v members=" $members " -v ready=" $ready $self " -v leaving=" $leaving " '
+    awk -v mode="$mode" -v self="$self" -v members=" $members " -v ready=" $ready $self " -v leaving=" $leaving " -v racks="$racks" '
         function has(list, id) { return index(list, " " id " ") }
-        BEGIN { brokers = split(ready, broker, " ") }
+        function in_rack(list, id,    ids, n) {
+            for (n = split(list, ids, " "); n > 0; n--) if (rack[ids[n]] == rack[id]) return 1
+        }
+        # A broker for one more replica beside those in the list, or "".
+        function candidate(list, apart,    n, id) {
+            for (n = 0; n < brokers; n++) {
+                id = broker[($2 + n) % brokers + 1]
+                if (!has(list, id) && !has(leaving, id) && !(apart && in_rack(list, id))) return id ""
+            }
+            return ""
+        }
+        BEGIN {
+            brokers = split(ready, broker, " ")
+            for (i = split(racks, entry, " "); i > 0; i--) { split(entry[i], pair, "="); rack[pair[1]] = pair[2] }
+        }
         {
             old = " "; size = 0
             for (i = 2; i < split($4, replica, ","); i++) if (!index($6, "," replica[i] ",")) { old = old replica[i] " "; size++ }
@@ -42,13 +57,13 @@ reassign() {
             new = " "; count = 0; down = ""
             for (i = 1; i <= split(old, replica, " "); i++) {
                 if (!has(members, replica[i]) || (mode != "join" && replica[i] == self)) continue
-                new = new replica[i] " "; count++
+                other = mode == "join" && in_rack(new, replica[i]) ? candidate(old new, 1) : ""
+                new = new (other != "" ? other : replica[i]) " "; count++
                 if (!has(ready, replica[i])) down = replica[i]
             }
             if (mode == "join" && !count) next
-            for (i = 0; i < brokers && count < wanted; i++) {
-                other = broker[($2 + i) % brokers + 1]
-                if (!has(new, other) && !has(leaving, other)) { new = new other " "; count++ }
+            while (count < wanted && ((other = candidate(new, 1)) != "" || (other = candidate(new, 0)) != "")) {
+                new = new other " "; count++
             }
             if (new == old) next
             if (!count) blocked = "no other broker is ready to take over " $1 "; start one"
