@@ -11,7 +11,7 @@ with Cluster() as cluster:
         return cluster.run("cassandra", "cqlsh", "--request-timeout=60", "-e", "CONSISTENCY QUORUM; " + statements)
 
     def states() -> list[str]:
-        return [line[:2] for line in cluster.run("cassandra", "nodetool", "status").splitlines() if "rack1" in line]
+        return [line[:2] for line in cluster.run("cassandra", "nodetool", "status").splitlines() if " agent-" in line]
 
     cluster.install("cassandra")
     cql("CREATE KEYSPACE zoo WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 3}")

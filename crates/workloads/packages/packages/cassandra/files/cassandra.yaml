@@ -8,7 +8,7 @@ commitlog_sync: batch
 commitlog_sync: periodic
 commitlog_sync_period: 10s
 {{/fsync}}
-endpoint_snitch: SimpleSnitch
+endpoint_snitch: {{#racks}}GossipingPropertyFileSnitch{{/racks}}{{^racks}}SimpleSnitch{{/racks}}
 listen_address: "{{pod.host}}"
 storage_port: {{pod.ports.storage}}
 rpc_address: "{{pod.host}}"

@@ -1,5 +1,5 @@
-# node.sh start|ready|health|stop
-# node.sh catch-up|leave|hand-over ADDRESSES, the storage addresses of all nodes.
+# node.sh start [SETTING…]|ready|health|stop|clean-up
+# node.sh catch-up|leave|hand-over ADDRESSES [SINCE]: the storage addresses of all nodes, and when this one went down.
 #
 # Empty files in $marks record what Cassandra does not tell before it has started:
 #   born       dates the volume
@@ -48,6 +48,14 @@ start() {
         unmark left
     fi
 
+    # Another rack would make other nodes the owners of its rows without moving those, so the name stays with the data.
+    if ! has rack; then
+        if {{racks}} && [ ! -d "$volume/data" ]; then echo '{{pod.first_failure_domain}}'; else echo rack1; fi > "$marks/rack.new"
+        sync "$marks/rack.new" && mv "$marks/rack.new" "$marks/rack" && sync "$marks"
+    fi
+    printf 'dc=datacenter1\nrack=%s\n' "$(cat "$marks/rack")" > /tmp/rackdc.properties
+    settings=$(printf '%s\n' "$@")
+
     if [ "$POD_DATA" = first ]; then
         unmark replacing in-place repair
         mark member
@@ -56,7 +64,7 @@ start() {
         [ -d "$volume/data" ] || fail "this node is empty, and there is no other node to copy from"
         mark member
     fi
-    set -- -Dcassandra.config=file:///tmp/cassandra.yaml
+    set -- -Dcassandra.config=file:///tmp/cassandra.yaml -Dcassandra-rackdc.properties=file:///tmp/rackdc.properties
     if has member; then
         seeds=$others$self errors=/dev/null
     else
@@ -67,7 +75,7 @@ start() {
         if has in-place; then set -- "$@" -Dcassandra.replace_address_first_boot="$self"; fi
         if has replacing || has in-place; then set -- "$@" -Dcassandra.consistent.rangemovement=false; fi
     fi
-    sed "s/@SEEDS@/$seeds/" /etc/proffer/cassandra.yaml > /tmp/cassandra.yaml
+    { sed "s/@SEEDS@/$seeds/" /etc/proffer/cassandra.yaml; printf '%s\n' "$settings"; } > /tmp/cassandra.yaml
     # Not in the pod's environment, where nodetool would inherit them. The launcher demands both sizes or neither.
     export MAX_HEAP_SIZE='{{heap}}M' HEAP_NEWSIZE=100M
     # These follow the launcher's own flags, and so override them.
@@ -89,8 +97,13 @@ survey() {
     [ -z "$down" ] || fail "waiting for the node at" $down "to start"
 }
 
-# A restarted node needs nothing: a write at QUORUM that it missed is on a majority without it.
+# A restarted node gets the writes that it missed as hints, unless it was down for longer than the others keep those.
 catch_up() {
+    if [ -n "${2:-}" ] && ! has repair; then
+        window=$(tool getmaxhintwindow | sed -n 's/.*: \([0-9]*\) ms$/\1/p')
+        # The masters take up to two minutes to notice an outage.
+        [ $(($(date +%s) - $2 + 120)) -lt $((${window:?the node does not report its hint window} / 1000)) ] || mark repair
+    fi
     if has replacing; then
         survey "$1"
         for id in $lost; do tool removenode "$id"; done
@@ -144,13 +157,21 @@ leave() {
 }
 
 case $1 in
-    start) start ;;
+    start) shift; start "$@" ;;
     # A node opens its CQL port only after it has received its data. A decommission closes the port before the hook ends.
     ready) [ -e /tmp/leaving ] || grep -Eqs ":$(printf %04X "$PORT_CQL") 0+:0000 0A" /proc/net/tcp /proc/net/tcp6 ;;
     # Cassandra does not retry a bootstrap whose source was restarted.
     health) ! logged 'Bootstrap will have to be restarted' ;;
     # A drained node serves nothing, so it must not outlive a stop that is cancelled.
     stop) tool drain || :; kill "$(cat /tmp/cassandra.pid)" ;;
-    catch-up) catch_up "$2"; [ -e /tmp/leaving ] || mark member ;;
+    catch-up)
+        catch_up "$2" "$3"
+        [ -e /tmp/leaving ] || mark member
+        rack=$(cat "$marks/rack") domain='{{pod.failure_domain}}'
+        ! {{racks}} || [ "$rack" = "$domain" ] ||
+            echo "warning: it runs in $domain but keeps the rack $rack, so two replicas of a row may share a machine; add a node and remove this one"
+        ;;
+    # Rows in ranges that it has given up miss later deletions, and would return with those ranges.
+    clean-up) [ -e /tmp/leaving ] || { tool flush && tool cleanup; } ;;
     leave | hand-over) leave "$2" "$1" ;;
 esac
