@@ -12,7 +12,7 @@ import threading
 import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Optional
 
@@ -158,6 +158,16 @@ class Cluster:
         pid = json.loads((self.dir / "cluster/cluster.json").read_text())[kind][index]["pid"]
         print(f"{time.monotonic() - self.started:5.0f}s kill -9 {kind}[{index}]")
         os.kill(pid, signal.SIGKILL)
+
+    @contextmanager
+    def silence(self, host: str) -> Iterator[None]:
+        """Suspends an agent. Its tasks keep running."""
+        pid = json.loads((self.dir / "cluster/cluster.json").read_text())["agents"][int(host.removeprefix("agent-")) - 1]["pid"]
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            os.kill(pid, signal.SIGCONT)
 
     def uninstall(self, *names: str) -> None:
         """Checks that only volumes are kept, and that --delete-data leaves nothing."""

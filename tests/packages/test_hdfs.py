@@ -8,12 +8,23 @@ from cluster import Cluster, until
 TEXT = "".join(f"line {number}\n" for number in range(100_000))
 
 with Cluster() as cluster:
-    cluster.install("hdfs")
+    cluster.install("hdfs", 'settings=["dfs.blocksize=32m"]')
     file = cluster.dir / "lines.txt"
     file.write_text(TEXT)
     cluster.run("hdfs", "put", str(file), "/first")
     assert cluster.run("hdfs", "dfs", "-cat", "/first") == TEXT
     cluster.answered("hdfs")
+
+    assert cluster.run("hdfs", "dfs", "-stat", "%o", "/first") == f"{32 << 20}\n"
+    report = cluster.run("hdfs", "dfsadmin", "-report")
+    assert round(int(report.split()[2]) / 2**30) == 12 and "Rack: /agent-1" in report and "Rack: /agent-2" in report, report
+
+    lost = next(pod for pod in cluster.pods("hdfs") if pod["leads"])
+    with cluster.silence(lost["host"]):
+        until("a failover", lambda: any(pod["leads"] and pod["name"] != lost["name"] for pod in cluster.pods("hdfs")))
+        cluster.run("hdfs", "dfs", "-put", "-", "/meanwhile", text=TEXT)
+    cluster.settle("hdfs")
+    assert cluster.run("hdfs", "dfs", "-cat", "/meanwhile") == TEXT
 
     active = next(pod["name"] for pod in cluster.pods("hdfs") if pod["leads"])
     killed = time.monotonic()

@@ -9,6 +9,10 @@
   {{/pods.name}}
   <property><name>dfs.client.failover.proxy.provider.{{package.name}}</name><value>org.apache.hadoop.hdfs.server.namenode.ha.ConfiguredFailoverProxyProvider</value></property>
   <!-- Unless these are final, hdfs-default.xml overrides them, because it is read after this file. -->
+  {{#settings}}
+  <property><name>{{@key}}</name><value>{{@value}}</value><final>true</final></property>
+  {{/settings}}
+  <property><name>ipc.client.connect.timeout</name><value>5000</value></property>
   <property><name>dfs.client.failover.sleep.max.millis</name><value>2000</value><final>true</final></property>
   <property><name>dfs.client.failover.max.attempts</name><value>40</value><final>true</final></property>
   <property><name>dfs.client.use.datanode.hostname</name><value>true</value><final>true</final></property>

@@ -1,5 +1,13 @@
+# data.sh start SIZE: that of its volume, in MiB.
 # data.sh catch-up|leave|hand-over NAMENODES DATANODES: their HTTP and transfer addresses.
 . /etc/hdfs/common.sh
+
+# Without quotas, a volume has the capacity of the agent's whole disk. This setting scales that down.
+if [ "$1" = start ]; then
+    share=$(df -Pm /data | awk -v size="$2" 'END { printf "%.12f", size < $2 ? size / $2 : 1 }')
+    exec /opt/hadoop/bin/hdfs datanode -Ddfs.datanode.same-disk-tiering.enabled=true \
+        "-Ddfs.datanode.same-disk-tiering.capacity-ratio.percentage=[$share]file:///data/data"
+fi
 names=$2 members=" $3 " self=$HOST:$PORT_TRANSFER
 
 # live NAMENODE: prints a line for each live DataNode: its address, the one that the NameNode sees, and its state.

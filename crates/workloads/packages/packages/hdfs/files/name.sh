@@ -1,5 +1,5 @@
-# name.sh initialize|start|lead
-# name.sh catch-up NAMENODES, their HTTP addresses.
+# name.sh initialize|start
+# name.sh lead|catch-up NAMENODES, their HTTP addresses.
 . /etc/hdfs/common.sh
 self=$HOST:$PORT_HTTP
 
@@ -31,6 +31,10 @@ case $1 in
     lead)
         until state=$(value "$self" NameNodeStatus State); [[ $state == active || $state == standby ]]; do sleep 1; done
         [ "$state" = active ] || tool haadmin -transitionToActive --forceactive "$POD_NAME"
+        # It would still answer reads until its next write, which ends it.
+        for other in $2; do
+            [ "$other" = "$self" ] || LIMIT=2 http PUT "$other" "/webhdfs/v1/?user.name=$(id -un)&op=SETTIMES&modificationtime=$(date +%s)000" > /dev/null || :
+        done
         ;;
     # The edits are in the journals. But a replaced NameNode cannot serve until the DataNodes have restarted with its address.
     catch-up)

@@ -8,6 +8,13 @@
   <property><name>dfs.namenode.safemode.extension</name><value>3000</value></property>
   <!-- A lost DataNode is noticed after a minute instead of ten. -->
   <property><name>dfs.namenode.heartbeat.recheck-interval</name><value>15000</value></property>
+  <property><name>dfs.namenode.avoid.read.stale.datanode</name><value>true</value></property>
+  <property><name>dfs.namenode.avoid.write.stale.datanode</name><value>true</value></property>
+  <!-- The caching variant maps the source address of a connection, which need not be the pod's, and never forgets it. -->
+  <property><name>net.topology.node.switch.mapping.impl</name><value>org.apache.hadoop.net.ScriptBasedMapping$RawScriptBasedMapping</value></property>
+  <property><name>net.topology.script.file.name</name><value>/etc/hdfs/rack.sh</value></property>
+  <!-- The default puts two of three replicas into one rack. -->
+  <property><name>dfs.block.replicator.classname</name><value>org.apache.hadoop.hdfs.server.blockmanagement.BlockPlacementPolicyRackFaultTolerant</value></property>
   <!-- name.sh writes this file, from an attribute that it polls. -->
   <property><name>dfs.hosts.exclude</name><value>/tmp/exclude</value></property>
   <property><name>dfs.namenode.audit.log.debug.cmdlist</name><value>getXAttrs</value></property>
