@@ -1,4 +1,4 @@
-"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, restore, upgrade or nightly."""
+"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, moves, restore, upgrade or nightly."""
 
 import json
 import os
@@ -228,6 +228,11 @@ def alone(cluster: Cluster) -> None:
     try:
         cluster.run(*receiver, "--signal=STOP")
         until("a refusal", lambda: "pg_hba.conf" in as_app("select").stderr)
+        # The fence's own query fails meanwhile.
+        rename = "set synchronous_commit = local; set allow_system_table_mods = on; alter view pg_stat_replication rename to hidden"
+        cluster.run(*psql, rename)
+        until("two failed checks", lambda: cluster.call("logs", task).stderr.count('"pg_stat_replication" does not exist') > 1)
+        assert "accepting clients again" not in cluster.call("logs", task).stderr.rpartition("refusing clients")[2]
         cluster.run(*psql, "set synchronous_commit = local; create table unreplicated ()")
         cluster.call("exec", task, "--", "sh", "-c", "kill -9 -1")
         cluster.run(*receiver, "--signal=CONT")
@@ -239,6 +244,28 @@ def alone(cluster: Cluster) -> None:
     db.verb("replace", primary, "--delete-data", "--yes")
     db.check()
     assert cluster.addresses(db.name, "sql") == ports
+    cluster.uninstall(db.name)
+
+
+def moves(cluster: Cluster) -> None:
+    db = Postgres(cluster)
+    cluster.install(SOURCE, "disk=512", "servers=2")
+
+    print("A standby that lacks the directory of a tablespace clones it, also beside an earlier copy.")
+    for space in ("a", "b"):
+        task = db.task("server-1")
+        db.shell("server-0", f"mkdir /var/lib/postgresql/data/{space}")
+        db.sql(f"create tablespace {space} location '/var/lib/postgresql/data/{space}'")
+        until("the standby's restart", lambda: db.task("server-1") != task)
+        db.check()
+        db.sql(f"create table {space} tablespace {space} as select 1 as n")
+
+    print("The primary passes the lead before it moves, and says what that loses.")
+    db.sql("create unlogged table cache ()")
+    cluster.run("volume", "move", "services/postgresql/server-0", "--to", cluster.pod(db.name, "server-1")["host"])
+    db.check()
+    assert db.primary() == "server-1" and db.sql("select a.n + b.n from a, b") == "2"
+    assert "unlogged tables" in cluster.run("package", "show", db.name)
     cluster.uninstall(db.name)
 
 
@@ -364,7 +391,7 @@ def nightly(cluster: Cluster) -> None:
     cluster.uninstall(db.name, copy.name)
 
 
-PARTS = {part.__name__: part for part in (failover, absence, alone, updates, restore, upgrade, nightly)}
+PARTS = {part.__name__: part for part in (failover, absence, alone, updates, moves, restore, upgrade, nightly)}
 with tempfile.TemporaryDirectory(dir="/opt") as backups:
     subprocess.check_call(["mount", "-t", "tmpfs", "-o", "nosuid,size=16m", "proffer-test", backups])
     try:

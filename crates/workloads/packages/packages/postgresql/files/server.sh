@@ -84,8 +84,13 @@ caught_up)
             [ "$(here "select greatest(pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn()) >= '$lsn'")" = t ] &&
             is_streaming
     do sleep 0.2; done
+    # Only unlogged tables have such a fork.
+    lacks=$(find -L "$PGDATA/base" "$PGDATA/pg_tblspc" -name '*_init' -printf 'the rows of unlogged tables' -quit 2> /dev/null)
+    [ "$(there 'select count(*) > 0 from pg_replication_slots where not temporary')" != t ] || lacks+="${lacks:+ and }replication slots"
+    warning=${lacks:+"a change of the primary loses $lacks. "}
     [ -z "$(ls "$diverged" 2> /dev/null)" ] ||
-        echo "warning: it had commits that the next primary lacked, none acknowledged by both servers. Their WAL is in $diverged; to clear this warning, delete that and restart the pod"
+        warning+="it had commits that the next primary lacked, none acknowledged by both servers. Their WAL is in $diverged; delete that and restart the pod"
+    [ -z "$warning" ] || echo "warning: ${warning%. }"
     touch "$run/caught_up" && is_streaming
     exit
     ;;
@@ -266,6 +271,11 @@ tidy() {
         rm -f "$PGDATA.rewinding"
         sync "${PGDATA%/*}"
     fi
+    local spaces links
+    links=$(readlink "$PGDATA"*/pg_tblspc/*)
+    for spaces in "${PGDATA%/*}"/tablespaces.????????-????-????-????-????????????; do
+        [[ $links == *"$spaces/"* ]] || rm -rf "$spaces"
+    done
     # The lock of a killed server names a process id that another process may have now.
     rm -f "$PGDATA/postmaster.pid"
 }
@@ -328,8 +338,14 @@ rewind() {
 }
 
 clone() {
+    local spaces oid location mappings=() new=${PGDATA%/*}/tablespaces.$(cat /proc/sys/kernel/random/uuid)
+    # The present copy may still use the directories that the primary's tablespaces have.
+    spaces=$(there "select oid, pg_tablespace_location(oid) from pg_tablespace where pg_tablespace_location(oid) like '/%'") || return
+    while IFS='|' read -r oid location; do
+        [ -z "$oid" ] || mappings+=(--tablespace-mapping="${location//=/\\=}=$new/$oid")
+    done <<< "$spaces"
     log 'cloning the primary'
-    LC_ALL=C pg_basebackup --dbname="$primary" --no-password --pgdata="$PGDATA.new" --checkpoint=fast --no-manifest 2> "$run/clone" &
+    LC_ALL=C pg_basebackup --dbname="$primary" --no-password --pgdata="$PGDATA.new" --checkpoint=fast --no-manifest "${mappings[@]}" 2> "$run/clone" &
     job=$!
     while is_running "$job"; do
         is_chosen && kill "$job"
