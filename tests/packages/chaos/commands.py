@@ -42,6 +42,7 @@ class Operator:
             "restore": self.restore,
             "drain": self.drain,
             "gone": self.gone,
+            "move": self.move,
         }
         if any(pods.option for pods in system.pods):
             self.commands |= {"scale_up": partial(self.scale, 1), "scale_down": partial(self.scale, -1)}
@@ -255,12 +256,19 @@ class Operator:
         self.start(pod)
         return "succeeded"
 
+    def move(self) -> Optional[str]:
+        self.hurried = False
+        self.settle()
+        pod = self.any_pod()
+        hosts = [f"agent-{number + 1}" for number in range(self.system.agents)]
+        return self.call("volume", "move", pod["volume"], "--to", self.random.choice([host for host in hosts if host != pod["host"]]))
+
     def drain(self) -> Optional[str]:
         if not (agent := self.any_pod()["agent"]):
             return None
         self.pending.append(partial(self.reactivate, agent))
         if self.hurried:
-            return "interrupted" if (outcome := self.call("agent", "drain", agent, "--deadline=5s")) == "succeeded" else outcome
+            return "interrupted" if (outcome := self.call("agent", "drain", agent, *self.random.choice([[], ["--deadline=5s"]]))) == "succeeded" else outcome
         return self.call("agent", "drain", agent, "--deadline=10s", "--wait")
 
     def reactivate(self, agent: str) -> None:

@@ -16,6 +16,10 @@ from workload import Violation, Workload, retry
 MB_PER_MINUTE_MIN = 50
 # How long a run may continue for the kinds of command that have not succeeded yet.
 OVERTIME = 30 * 60
+# All agents have the same ports, as separate machines do.
+RESOURCES = "--resources=cpus:2;mem:8GiB;disk:200GiB;ports:[31000-31999]"
+# The share of --minutes in which the system has to be healthy.
+HEALTHY_SHARE = 0.5
 
 parser = argparse.ArgumentParser(prog="run.py PROFFER AGENT_FLAG", description=__doc__)
 parser.add_argument("package")
@@ -26,7 +30,7 @@ parser.add_argument("--plant", choices=["outdated_backup"], help="lose writes, a
 args = parser.parse_args(sys.argv[3:])
 
 driver = importlib.import_module(f"drivers.{args.package}").Driver
-cluster = Cluster(agents=driver.agents)
+cluster = Cluster(agents=driver.agents, agent_flags=[RESOURCES])
 system = driver(cluster, args.package)
 workload = Workload(system)
 operator = Operator(system, workload, args.source or args.package, args.seed)
@@ -46,6 +50,8 @@ try:
             while not args.plant and time.monotonic() - started < args.minutes * 60 + (OVERTIME if operator.missing() else 0):
                 operator.step()
             operator.settle()
+            healthy = 0 if args.plant else args.minutes * 60 * HEALTHY_SHARE
+            retry("the healthy minutes", healthy + system.timeout, lambda: workload.healthy_seconds >= healthy)
             workload.check()
         finally:
             workload.stop()

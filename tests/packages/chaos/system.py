@@ -2,7 +2,6 @@
 
 import importlib
 import json
-import queue
 import subprocess
 import sys
 import threading
@@ -43,44 +42,6 @@ class Ledger:
         self.bytes += size
 
 
-class Client:
-    """A client process that responds to its standard input with lines. It is killed on leaving the `with` block."""
-
-    def __init__(self, argv: list[str], env: Optional[dict[str, str]] = None) -> None:
-        pipe = subprocess.PIPE
-        self.process = subprocess.Popen(argv, env=env, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT, text=True)
-        self.lines: queue.Queue[Optional[str]] = queue.Queue()
-        threading.Thread(target=self.collect, daemon=True).start()
-
-    def __enter__(self) -> "Client":
-        return self
-
-    def __exit__(self, *_: Any) -> None:
-        self.process.kill()
-        self.process.wait()
-
-    def collect(self) -> None:
-        for line in self.process.stdout or []:
-            self.lines.put(line.rstrip("\n"))
-        self.lines.put(None)
-
-    def request(self, text: str, expected: list[str], timeout: float = 30) -> None:
-        """Sends `text` as a line. Raises `Unavailable` unless the next lines of output are `expected`."""
-        # The timer also interrupts a write to a full pipe.
-        timer = threading.Timer(timeout, self.process.kill)
-        timer.start()
-        try:
-            print(text, file=self.process.stdin, flush=True)
-        except BrokenPipeError:
-            pass
-        try:
-            for wanted in expected:
-                if (line := self.lines.get()) != wanted:
-                    raise Unavailable(line or "the client exited or timed out")
-        finally:
-            timer.cancel()
-
-
 @dataclass
 class Pods:
     """What an operator may do with the pods of one type, besides `stop`, `start` and `restart`."""
@@ -110,6 +71,7 @@ class System:
     def __init__(self, cluster: Cluster, name: str) -> None:
         self.cluster = cluster
         self.name = name
+        self.ports: dict[str, int] = {}
 
     def prepare(self) -> None:
         """Creates the tables or topics, once the empty system has settled."""
@@ -129,7 +91,7 @@ class System:
     def library(self, requirement: str, module: str) -> Any:
         """Installs a client from PyPI for this run, and imports it."""
         directory = str(self.cluster.dir / "clients")
-        self.output([sys.executable, "-m", "pip", "install", "--quiet", "--target", directory, requirement])
+        self.output([sys.executable, "-m", "pip", "install", "--quiet", "--target", directory, *requirement.split()])
         sys.path.append(directory)
         return importlib.import_module(module)
 
@@ -144,7 +106,8 @@ class System:
         return self.query("package", "show", self.name)
 
     def addresses(self, endpoint: str) -> list[tuple[str, int]]:
-        found = [(one["address"], one["port"]) for one in self.show()["endpoints"] if one["name"] == endpoint]
+        """Resolves the pods' names again, but keeps the port that each had first, as a connection string does."""
+        found = [(one["address"], self.ports.setdefault(one["dns"], one["port"])) for one in self.show()["endpoints"] if one["name"] == endpoint]
         if not found:
             raise Unavailable(f"there is no endpoint {endpoint}")
         return found

@@ -1,25 +1,45 @@
-"""psql commits a row for each write, and overwrites one of 64 large values in the same transaction."""
+"""A psycopg pool commits a row for each write, and overwrites one of 64 large values in the same transaction."""
 
+import importlib
 import os
+import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
 
-from system import Client, Ledger, Pods, System
+from system import Ledger, Pods, System, Unavailable
 
 SIZE = 256 * 1024
-PSQL = ["psql", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1"]
 SCHEMA = """
-create table writes (number bigint primary key);
-create table large (slot int primary key, number bigint, value text);
+create table if not exists writes (number bigint primary key);
+create table if not exists large (slot int primary key, number bigint, value text);
 alter table large alter value set storage external
 """
-WRITE = """begin;
-insert into writes values ({number});
-insert into large values ({number} % 64, {number}, '{value}')
-    on conflict (slot) do update set number = excluded.number, value = excluded.value where large.number < excluded.number;
-commit;
-\\echo committed"""
+OVERWRITE = """insert into large values (%s, %s, %s)
+    on conflict (slot) do update set number = excluded.number, value = excluded.value where large.number < excluded.number"""
 READ = f"""
 select w.number from writes w join large l on l.slot = w.number % 64 and l.number >= w.number
 where l.slot in (select slot from large where length(value) = {SIZE} offset 0)
+"""
+# Only tasks can resolve the primary's name, so a service relays the client's connections to it.
+RELAY = """
+import asyncio, sys
+async def copy(reader, writer):
+    try:
+        while data := await reader.read(1 << 18):
+            writer.write(data)
+            await writer.drain()
+    finally:
+        writer.close()
+async def serve(reader, writer):
+    try:
+        far = await asyncio.open_connection(*sys.argv[2].split(":"))
+        await asyncio.gather(copy(reader, far[1]), copy(far[0], writer))
+    except OSError:
+        writer.close()
+async def main():
+    await (await asyncio.start_server(serve, "127.0.0.1", sys.argv[1], reuse_port=True)).serve_forever()
+asyncio.run(main())
 """
 
 
@@ -27,32 +47,39 @@ class Driver(System):
     options = ["servers=2"]
     upgrades = ["mem=640", "mem=512"]
     pods = [Pods("server", "servers", (1, 2), ("add", "remove", "replace", "promote"))]
-
-    def env(self) -> dict[str, str]:
-        hosts, ports = zip(*self.addresses("sql"))
-        return {
-            "PATH": os.environ["PATH"],
-            "PGHOST": ",".join(hosts),
-            "PGPORT": ",".join(map(str, ports)),
-            "PGUSER": "postgres",
-            "PGPASSWORD": (self.show()["secrets"] or {}).get("password", ""),
-            "PGTARGETSESSIONATTRS": "read-write",
-            "PGCONNECT_TIMEOUT": "5",
-        }
+    pool: Any = None
 
     def may_discard_volume(self) -> bool:
         # Replacing the only server is a request for an empty database.
         return sum(pod["state"] != "REMOVING" for pod in self.show()["pods"]) > 1
 
+    @contextmanager
+    def transaction(self) -> Iterator[Any]:
+        try:
+            with self.pool.connection(timeout=5) as connection:
+                yield connection
+        except importlib.import_module("psycopg").Error as error:
+            raise Unavailable(str(error)) from error
+
     def prepare(self) -> None:
-        self.output([*PSQL, "--command", SCHEMA], self.env())
+        if not self.pool:
+            self.client, detail = self.library("psycopg[binary]==3.2.9 psycopg-pool==3.2.6", "psycopg_pool"), self.show()
+            with socket.create_server(("127.0.0.1", 0)) as probe:
+                port = str(probe.getsockname()[1])
+            relay = ["/usr/bin/python3", "-c", RELAY, port, detail["endpoints"][0]["leader_vip"]]
+            self.cluster.run("service", "run", "relay", "--instances=2", "--wait", "--", *relay)
+            url = f"postgresql://postgres:{detail['secrets']['password']}@127.0.0.1:{port}/?connect_timeout=5&options=-cstatement_timeout%3D10s"
+            self.pool = self.client.ConnectionPool(url, min_size=4, reconnect_timeout=5, open=True)
+        with self.transaction() as connection:
+            connection.execute(SCHEMA)
 
     def write(self, ledger: Ledger) -> None:
-        with Client(PSQL, self.env()) as psql:
-            while number := ledger.next(SIZE):
-                # A warning that the commit is only local is not an acknowledgement.
-                psql.request(WRITE.format(number=number, value=os.urandom(SIZE // 2).hex()), ["committed"])
-                ledger.acknowledge(number, SIZE)
+        while number := ledger.next(SIZE):
+            with self.transaction() as connection:
+                connection.execute("insert into writes values (%s)", [number])
+                connection.execute(OVERWRITE, [number % 64, number, os.urandom(SIZE // 2).hex()])
+            ledger.acknowledge(number, SIZE)
 
     def read(self) -> set[int]:
-        return set(map(int, self.output([*PSQL, "--command", READ], self.env()).split()))
+        with self.transaction() as connection:
+            return {number for (number,) in connection.execute(READ)}

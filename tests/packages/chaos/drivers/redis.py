@@ -1,8 +1,11 @@
-"""redis-cli adds each write to a set, and overwrites one of 64 large values in the same transaction."""
+"""A redis-py pool adds each write to a set, and overwrites one of 64 large values in the same transaction."""
 
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
 
-from system import Client, Ledger, Pods, System, Unavailable
+from system import Ledger, Pods, System, Unavailable
 
 SIZE = 64 * 1024
 
@@ -13,23 +16,27 @@ class Driver(System):
     pods = [Pods("server", verbs=("replace",))]
     agents = 2
     replicated = False
+    password = ""
 
-    def cli(self) -> tuple[list[str], dict[str, str]]:
-        host, port = self.addresses("redis")[0]
-        env = {"PATH": os.environ["PATH"], "REDISCLI_AUTH": (self.show()["secrets"] or {}).get("password", "")}
-        return ["redis-cli", "-e", "-h", host, "-p", str(port)], env
+    def prepare(self) -> None:
+        if not self.password:
+            self.client, self.password = self.library("redis==5.2.1", "redis"), self.show()["secrets"]["password"]
+
+    @contextmanager
+    def pool(self) -> Iterator[Any]:
+        try:
+            with self.client.Redis(*self.addresses("redis")[0], password=self.password, socket_timeout=10) as pool:
+                yield pool
+        except self.client.RedisError as error:
+            raise Unavailable(str(error)) from error
 
     def write(self, ledger: Ledger) -> None:
-        with Client(*self.cli()) as cli:
+        with self.pool() as pool:
             while number := ledger.next(SIZE):
-                commands = f"MULTI\nSET large:{number % 64} {os.urandom(SIZE // 2).hex()}\nSADD writes {number}\nEXEC"
-                cli.request(commands, ["OK", "QUEUED", "QUEUED", "OK", "1"])
+                pool.pipeline().set(f"large:{number % 64}", os.urandom(SIZE)).sadd("writes", number).execute()
                 ledger.acknowledge(number, SIZE)
 
     def read(self) -> set[int]:
-        argv, env = self.cli()
-        intact = {slot for slot in range(64) if self.output([*argv, "STRLEN", f"large:{slot}"], env).strip() == str(SIZE)}
-        members = self.output([*argv, "SMEMBERS", "writes"], env).split()
-        if not all(map(str.isdigit, members)):
-            raise Unavailable(" ".join(members))
-        return {number for number in map(int, members) if number % 64 in intact}
+        with self.pool() as pool:
+            intact = {slot for slot in range(64) if pool.strlen(f"large:{slot}") == SIZE}
+            return {number for number in map(int, pool.smembers("writes")) if number % 64 in intact}
