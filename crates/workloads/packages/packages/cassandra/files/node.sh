@@ -35,9 +35,9 @@ start() {
         mark born
     else
         [ -z "$replaces" ] || mark replacing repair
-        [ "$replaces" != "$self" ] || mark in-place
         mark born
     fi
+    # Only Cassandra knows whether the earlier node at this address was decommissioned, and then cannot be replaced.
     if logged 'already exists, cancelling join'; then mark in-place repair; fi
     if logged 'exist in gossip|Could not find tokens|Cannot replace token'; then unmark in-place; fi
     if logged 'was decommissioned'; then mark left; fi
