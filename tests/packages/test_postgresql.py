@@ -278,6 +278,7 @@ def updates(cluster: Cluster) -> None:
     for option, cause in [
         ('settings=["work_mem=16mb"]', "work_mem"),
         ('settings=["shared_preload_libraries=absent"]', "server-1 did not start"),
+        ('settings=["session_preload_libraries=absent"]', "could not access"),
         ("image=postgres:17", "dump"),
     ]:
         failed = cluster.call("package", "upgrade", db.name, "--keep-version", f"--set={option}")

@@ -115,7 +115,10 @@ fn check_failures(name: &str, first: &Detail, now: &Detail) -> Result<(), Failur
         let next = "the pod keeps running with its old image, and the pull is retried in the background";
         return Err(Failure::new(Code::Failed, clean(&format!("{pod} of {name}: {why}"))).next(next));
     }
-    let mut failing = now.pods.iter().filter(|pod| pod.state == PodState::Failing);
+    let mut failing = now
+        .pods
+        .iter()
+        .filter(|pod| pod.state == PodState::Failing && (pod.current || now.rolled_back.is_none()));
     let Some(pod) = failing.find(|pod| pod.failures >= FAILURES_MAX && pod.failures != before(&pod.name))
     else {
         return Ok(());

@@ -7,6 +7,7 @@ use crate::plan::{Installation, PodId, Survey, TaskName};
 
 /// A task can fail once or twice while it races its peers, and a hook while its agent reconnects.
 const ATTEMPTS: u32 = 3;
+const START_MS: u64 = 600_000;
 
 impl<'a> Survey<'a> {
     /// The failures of a pod that is in a crash loop.
@@ -39,6 +40,15 @@ impl<'a> Survey<'a> {
             && !self.actual.refusals.contains_key(&self.claim(id))
     }
 
+    /// When an update is given up whose pod runs, but has not become ready.
+    fn start_deadline(&self, id: &PodId) -> Option<u64> {
+        let Installation { pods, target, stable, forced, .. } = self.installation;
+        let (_, task) = self.task(id).filter(|(_, task)| self.ready(id).is_none() && !self.is_away(task))?;
+        let is_new =
+            self.installation.release().plan.auto_rollback && ![stable, forced].contains(&&Some(*target));
+        (is_new && pods[id].on_trial == Some(*target)).then_some(task.running_since_ms? + START_MS)
+    }
+
     /// Why the target release does not work in this pod.
     fn objection(&self, id: &PodId) -> Option<String> {
         let installation = self.installation;
@@ -48,6 +58,12 @@ impl<'a> Survey<'a> {
             let failures = self.hook(id, HookKind::BeforeUpdate, task).1?.failures.as_ref()?;
             return (failures.count >= ATTEMPTS)
                 .then(|| format!("its check in {id} failed: {}", failures.message));
+        }
+        if self.start_deadline(id).is_some_and(|at_ms| at_ms <= self.now) {
+            let (minutes, task) = (START_MS / 60_000, self.task(id)?.0);
+            return Some(format!(
+                "{id} was not ready within {minutes} minutes; see `proffer logs {task}`, or wait longer with --force"
+            ));
         }
         let failures =
             self.keeps_failing(id).filter(|_| installation.pods[id].on_trial == Some(installation.target))?;

@@ -79,3 +79,12 @@ fn a_new_option_keeps_the_earlier_behavior_unless_it_is_set() {
     earlier.options.as_object_mut().unwrap().remove("motto");
     assert_eq!([motto(json!({}), &earlier), motto(json!({"motto": "set"}), &earlier)], ["as before", "set"]);
 }
+
+#[test]
+fn an_update_whose_pod_never_becomes_ready_is_rolled_back() {
+    let mut cluster = pair("");
+    assert_eq!(cluster.update(json!({"motto": "stuck"})).detail().rolled_back, None);
+    cluster.now += 600_000;
+    let detail = cluster.run().detail();
+    assert!(detail.summary.settled && detail.rolled_back.unwrap().starts_with("db-1 was not ready"));
+}
