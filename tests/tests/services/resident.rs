@@ -184,4 +184,11 @@ async fn an_instance_follows_its_volumes_off_a_drained_agent() {
     run(&services, &format!("volume move services/db.0.wal --to {}", to[0])).await;
     prints(&services, &["aabb"]).await;
     holds(&services, (2, 1)).await;
+
+    run(&services, &format!("agent reactivate {}", from[0])).await;
+    run(&services, "service run two --persistent data=8MiB --instances 2 --constraint hostname:UNIQUE --wait -- sleep 3600").await;
+    let both =
+        crate::volumes::cli(&services.cluster, &format!("volume move --from {} --to {}", from[0], to[0]))
+            .await;
+    crate::volumes::refused(&both, 6, "hostname:UNIQUE");
 }

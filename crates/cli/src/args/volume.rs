@@ -115,7 +115,7 @@ pub(crate) struct MoveArgs {
     /// One of its --volume-disks, or "" for the disk of its work directory [default: the same name as now].
     #[arg(long, value_name = "NAME")]
     pub(crate) disk: Option<String>,
-    /// Stop a package's pod at once, and move even if the tasks have no room on the new agent.
+    /// Stop a package's pod at once, and move even if the tasks have no room on the new agent, or a constraint excludes it.
     #[arg(long)]
     pub(crate) force: bool,
     /// Cancel a move that is in progress.

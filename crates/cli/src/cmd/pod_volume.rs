@@ -98,7 +98,7 @@ impl Waits {
 }
 
 /// Does not retry, because volumes must be manageable while `proffer-services` is down.
-async fn get<T: DeserializeOwned>(cluster: &Cluster, route: &str) -> Option<T> {
+pub(super) async fn get<T: DeserializeOwned>(cluster: &Cluster, route: &str) -> Option<T> {
     let response = cluster.admin.call_framework("marathon", api::request("GET", route)).await.ok()?;
     serde_json::from_slice(&response.body).ok().filter(|_| response.status == 200)
 }

@@ -9,7 +9,7 @@ use proffer_marathon::Claim;
 use proffer_types::claim::{MOVE_LEASE_MS, MoveStep};
 use proffer_types::framework::SERVICES_NAME;
 use proffer_types::volume::VolumeState;
-use proffer_types::{AgentId, Resources, Role};
+use proffer_types::{AgentId, ErrorReason, Resources, Role};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +27,7 @@ const PATIENCE: Duration = Duration::from_secs(45);
 const ATTEMPTS: u32 = 3;
 
 pub(super) async fn run(cluster: &Cluster, args: &MoveArgs, out: &Out) -> Result<(), Failure> {
-    let (groups, mut names) = (select(cluster, args).await?, Vec::new());
+    let (groups, mut names, mut left) = (select(cluster, args).await?, Vec::new(), Vec::new());
     let to = match &args.to {
         Some(given) => Some(volume::agent(cluster, given).await?),
         None => None,
@@ -48,9 +48,19 @@ pub(super) async fn run(cluster: &Cluster, args: &MoveArgs, out: &Out) -> Result
             _ = interrupt.recv() => Err(Failure::new(Code::Failed, "interrupted")),
             _ = terminate.recv() => Err(Failure::new(Code::Failed, "terminated")),
         };
-        if let Err(failure) = result {
-            return Err(mover.undo(failure).await);
+        let Err(failure) = result else { continue };
+        let failure = mover.undo(failure).await;
+        if failure.code != Code::Conflict || groups.len() == 1 {
+            return Err(failure);
         }
+        tell!("{failure}");
+        left.push(group[0].name.as_str());
+    }
+    if !left.is_empty() {
+        return Err(Failure::new(
+            Code::Conflict,
+            format!("these volumes were not moved: {}", left.join(", ")),
+        ));
     }
     if out.format() == Format::Table {
         return Ok(());
@@ -159,14 +169,54 @@ impl<'a> Mover<'a> {
         failure
     }
 
+    /// Finds what the masters cannot know, before a task is stopped.
+    async fn check(&self, volume: &Volume, to: AgentId, force: bool) -> Result<(), Failure> {
+        let name = &volume.name;
+        let refusal = |why: String| {
+            Failure::new(Code::Conflict, text::clean(&format!("cannot move volume {name}: {why}")))
+        };
+        if volume.agent_id == to.0 {
+            return Err(refusal("an agent holds only one copy of it".into())
+                .next("to change its disk, move it to another agent and back"));
+        } else if let Some(used) = volume.used_bytes.filter(|used| *used > volume.size_bytes) {
+            let why = format!("it holds {}, more than its size", text::size(used));
+            return Err(
+                refusal(why).next(format!("raise that with `proffer volume grow {name} --size SIZE`"))
+            );
+        }
+        let route = format!("volume-move?volume={name}&agent={}", to.text(self.cluster.cell()));
+        let answer: serde_json::Value = pod_volume::get(self.cluster, &route).await.unwrap_or_default();
+        match answer["objection"].as_str().filter(|_| !force) {
+            Some(why) => {
+                Err(refusal(format!("the new agent {why}")).next("choose another one, or add --force"))
+            }
+            None => Ok(()),
+        }
+    }
+
     async fn run(&mut self, group: &'a [Volume], to: AgentId, args: &MoveArgs) -> Result<(), Failure> {
         for volume in group {
             let disk = args.disk.clone().unwrap_or_else(|| volume.disk.clone());
             if (volume.agent_id, &volume.disk) == (to.0, &disk) {
-                self.say(&format!("volume {} is on {} already", volume.name, volume.hostname));
+                self.say(&format!(
+                    "volume {} is on {}{} already",
+                    volume.name,
+                    volume.hostname,
+                    args.disk.as_ref().map_or("", |_| " and that disk")
+                ));
                 continue;
             }
-            self.step(volume, MoveStep::Start { to, disk: Some(disk), force: args.force }).await?;
+            self.check(volume, to, args.force).await?;
+            let hint = if disk.is_empty() {
+                String::new()
+            } else {
+                format!("it needs the extra disk {disk}; --disk chooses another")
+            };
+            self.step(volume, MoveStep::Start { to, disk: Some(disk), force: args.force }).await.map_err(
+                |failure| {
+                    if failure.next.is_empty() { failure.next(hint) } else { failure }
+                },
+            )?;
             let (_, moves) = self.moving(volume).await?;
             self.started.push((volume, moves.copy_uid));
         }
@@ -238,7 +288,13 @@ impl<'a> Mover<'a> {
             while let BackupPiece::Data(data) = reader.next().await?
                 && writer.send(data).await
             {}
-            writer.finish().await?;
+            writer.finish().await.map_err(|error| {
+                let is_full = error.refused().is_some_and(|it| it.reason == ErrorReason::VolumeFull);
+                let next = format!(
+                    "free space on the new agent's disk, or run `proffer volume grow {name} --size SIZE`"
+                );
+                if is_full { Failure::from(error).next(next) } else { error.into() }
+            })?;
         }
         let deadline = Instant::now() + PATIENCE;
         while !self.moving(source).await?.1.copied {
@@ -280,7 +336,7 @@ impl<'a> Mover<'a> {
             .ok()
     }
 
-    /// A constraint or a taken port can keep a service from following its volume.
+    /// Other work can take the room, and keep a service from following its volume.
     async fn await_restart(&self, old: &Volume) -> Result<(), Failure> {
         let is_managed = old.framework_name == SERVICES_NAME
             && old.users.iter().any(|it| it.framework_id == old.framework_id);

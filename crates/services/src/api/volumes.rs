@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_cluster::{Agent, Fit, Short};
 use proffer_deployments::{Desired, Instance, Owner, volumes};
 use proffer_marathon::labels::PINNED;
-use proffer_marathon::{PathId, Service, Sizing, Spec, Tree, status};
+use proffer_marathon::{Claim, PathId, Service, Sizing, Spec, Tree, status};
+use proffer_packages::plan::Survey;
+use proffer_types::AgentId;
 use proffer_types::states::VolumeUse;
 use serde_json::{Value, json};
 
@@ -145,4 +148,43 @@ pub(super) async fn route(call: &Call, id: &PathId) -> Reply {
     let wiped = records(&call.view, service).into_iter().filter(|it| numbers.contains(&it.instance));
     let wiping = wiped.map(|it| status::Volume { state: VolumeUse::Wiping.into(), ..it });
     ok(&json!({"volumes": Vec::from_iter(wiping)}))
+}
+
+/// Says why the service or package that uses `volume` may not run on `agent`, or null.
+pub(super) fn check_move(call: &Call) -> Reply {
+    let agent = call.parameter("agent").and_then(|text| call.view.actual.agent(AgentId::parse(text).ok()?.1));
+    let volume = call.parameter("volume").unwrap_or_default();
+    let (role, name) =
+        volume.rsplit_once('/').ok_or_else(|| Fault::new(400, "`volume` must be ROLE/NAME"))?;
+    call.access.require(role)?;
+    let agent = agent.ok_or_else(|| Fault::new(404, "`agent` must be the full id of an agent"))?;
+    let packages = call.services.packages.snapshot();
+    let objection = match packages.installations.values().find(|it| it.role == role) {
+        Some(owner) => Survey::new(owner, &packages.actual, call.now).objection_to_move(volume, agent),
+        None => objection(&call.view, role, name, agent),
+    };
+    ok(&json!({"objection": objection}))
+}
+
+fn objection(view: &View, role: &str, name: &str, to: &Agent) -> Option<String> {
+    let (id, number) = Claim::owner(name)?;
+    let spec = view.desired.tree().get(&id).map(|it| &it.spec).filter(|it| it.role() == role)?;
+    let others = volumes(&view.desired, &view.actual, &id, role).into_iter();
+    let others = others.filter(|(owner, _, state)| owner.number != number && *state == VolumeUse::Attached);
+    let homes = BTreeMap::from_iter(others.map(|(owner, volume, _)| (owner.number, volume.agent)));
+    let fit = Fit::of(spec, &[]).among(
+        spec.instances(),
+        &[],
+        view.actual.cluster(),
+        &Vec::from_iter(homes.into_values()),
+    );
+    fit.lacks(to, &to.free).into_iter().find_map(|short| match short {
+        Short::Value(it) | Short::Spread(it) => Some(format!("is excluded by the constraint {it}")),
+        // The third is the disk, which the masters check.
+        Short::Scalar(0 | 1 | 3) | Short::DynamicPorts | Short::Role => {
+            Some("has no room for its task".into())
+        }
+        Short::Port(port) => Some(format!("does not have the port {port} free")),
+        _ => None,
+    })
 }

@@ -52,6 +52,23 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// A pod of another type that may depend on this one, because it does not know where a peer has moved.
+    fn uninformed(&self, id: &PodId) -> Option<&'a PodId> {
+        let installation = self.installation;
+        let is_outdated = |id: &PodId| {
+            let rendered = self.render(id, installation.pods[id].release).ok();
+            self.task(id).zip(rendered).is_some_and(|((task, _), now)| task.fingerprint != now.fingerprint)
+        };
+        // Restarts are in order, and would wait for this pod.
+        if is_outdated(id) || installation.pods[id].release != installation.target {
+            return None;
+        }
+        installation
+            .present()
+            .map(|(other, _)| other)
+            .find(|it| it.kind != id.kind && !self.must_vacate(it) && is_outdated(it))
+    }
+
     /// `Ok` if the pod has to stop now, and otherwise what that waits for. `None` if it does not have to stop.
     pub(crate) fn eviction(&self, id: &'a PodId) -> Option<Result<(), String>> {
         let (installation, agent) = (self.installation, self.agent(id)?);
@@ -80,6 +97,8 @@ impl<'a> Survey<'a> {
             return waits(format!("{other} to be ready and current"));
         } else if has_leader && !staying.is_empty() && (leads || !self.is_led(&id.kind)) {
             return waits(format!("another {} pod to take the lead", id.kind));
+        } else if let Some(other) = self.uninformed(id).filter(|_| !staying.is_empty()) {
+            return waits(format!("{other} to restart with the present addresses"));
         } else if !is_due && !self.serves_with(id, staying.len()) {
             return waits(format!(
                 "its deadline, because {} may not serve without this pod",

@@ -15,6 +15,7 @@ use proffer_types::text::size;
 use proffer_types::{AgentId, Quantities, Ranges, Role};
 use sha2::{Digest, Sha256};
 
+use crate::plan::copies::Replication;
 use crate::plan::installation::Pod;
 use crate::plan::{Agent, AgentState, Operation, PodId, Step, Survey, Volume, VolumeState, release};
 
@@ -167,6 +168,27 @@ impl<'a> Survey<'a> {
             .filter_map(|it| agent.reserved.get(&holder(&installation.claim(id, it))));
         let available = earlier.fold(agent.unreserved().ports().clone(), |all, it| all.union(it.ports()));
         available.contains(&ports).then_some(ports)
+    }
+
+    /// Why the pod that has this volume may not run on an agent.
+    pub fn objection_to_move(&self, volume: &str, to: &Agent) -> Option<String> {
+        let (id, _) = self.installation.present().find(|(id, _)| self.claim(id) == volume)?;
+        let placer = Placer::new(self);
+        let (fit, peers) = (placer.fit(id), |agent: &Agent| placer.load(id, agent).0);
+        let obstacle = |agent: &Agent| {
+            let lacks =
+                shortfall(&agent.unreserved(), &self.want(id).held(&Pod::default()), fit.dynamic_ports);
+            placer
+                .violation(id, &fit, agent)
+                .or_else(|| (!lacks.is_empty()).then(|| format!("lacks {}", lacks.join(" and "))))
+        };
+        let is_exposed = peers(to) > 0 && self.installation.replication(&id.kind) != Replication::None;
+        let mut better =
+            self.actual.cluster.agents().filter(|it| is_exposed && it.takes_tasks() && peers(it) == 0);
+        obstacle(to).or_else(|| {
+            let other = better.find(|it| obstacle(it).is_none())?;
+            Some(format!("already has a {} pod, while {} has none", id.kind, other.host))
+        })
     }
 
     /// The release that decides where a pod goes. It is the target, so that an upgrade can correct a constraint.
@@ -357,13 +379,17 @@ impl<'a, 'b> Placer<'a, 'b> {
 
     /// Why a pod cannot go to an agent, even if tasks were preempted there.
     fn exclusion(&self, id: &PodId, fit: &Fit, agent: &Agent) -> Option<String> {
+        self.violation(id, fit, agent).or_else(|| self.extra_disk(id, agent).err())
+    }
+
+    fn violation(&self, id: &PodId, fit: &Fit, agent: &Agent) -> Option<String> {
         match fit.violations(agent).first() {
             Some(Short::Feature(feature)) => Some(format!("lacks the feature `{feature}`")),
             Some(Short::Value(it) | Short::Spread(it)) => Some(format!("is excluded by the constraint {it}")),
             _ if self.survey.installation.definition(id).1.unique && self.load(id, agent).0 > 0 => {
                 Some(format!("already has a {} pod", id.kind))
             }
-            _ => self.extra_disk(id, agent).err(),
+            _ => None,
         }
     }
 

@@ -9,7 +9,7 @@ use super::cluster::{Cluster, ended, running};
 use super::copies::{CHECKED, PAIR};
 use super::failover_histories::FAILOVER;
 use super::histories::{below, seeds};
-use crate::plan::{Release, TaskState, Verb};
+use crate::plan::{Release, Survey, TaskState, Verb};
 
 const RING: &str = r#"
 [pod.db]
@@ -177,4 +177,29 @@ fn an_update_waits_for_a_stopped_replica_unless_it_is_forced() {
             .summary
             .settled
     );
+}
+
+#[test]
+fn a_second_move_waits_until_the_first_is_known() {
+    let client = "[pod.web]\ncpus = 0.1\nmem = 32\nargv = ['web', '{{#pods.db}}{{host}} {{/pods.db}}']";
+    let mut cluster = Cluster::new(4);
+    cluster.install(&format!("phases = ['db', 'web']\n{RING}{client}"), json!({"controllers": 3}));
+    for name in ["services/log/db-0", "services/log/db-1"] {
+        cluster.masters.volumes.get_mut(name).unwrap().moving = true;
+    }
+    cluster.run().end_move("services/log/db-1", AgentId(4));
+    assert_eq!(cluster.run().took(&["kill"]), ["kill db-1", "kill web-0", "kill db-0"]);
+}
+
+#[test]
+fn a_move_needs_an_allowed_agent_with_room_and_no_replica() {
+    let mut cluster = ring(5, 2, "constraints = 'hostname:UNLIKE:n3'");
+    cluster.masters.agent(AgentId(4)).total.clear();
+    let actual = cluster.order("db-0", Verb::Stop).observed();
+    let survey = Survey::new(cluster.installed(), &actual, 0);
+    let objection = |to| survey.objection_to_move("services/log/db-0", &actual.cluster.agents[&AgentId(to)]);
+    for (to, cause) in [(2, "while n5 has none"), (3, "constraint"), (4, "lacks 32MiB")] {
+        assert!(objection(to).unwrap().contains(cause), "{cause}");
+    }
+    assert_eq!(objection(5), None);
 }
