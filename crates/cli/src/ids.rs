@@ -115,6 +115,13 @@ pub(crate) async fn task(
     given: &TaskName,
     how: Use,
 ) -> Result<(FrameworkId, TaskId), Failure> {
+    // A team sees its tasks, but their framework only while that asks for offers in one of its roles.
+    if let Some(Ok((cell, id))) = given.framework.as_deref().map(FrameworkId::parse)
+        && let Ok(Some(found)) = named(cluster, given, Some(id)).await
+        && cell == cluster.cell()
+    {
+        return Ok(found);
+    }
     let of = match &given.framework {
         Some(framework_given) => Some(framework(cluster, framework_given, how).await?),
         None => None,

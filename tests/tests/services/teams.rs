@@ -363,6 +363,23 @@ async fn jobs_stay_within_their_team() {
 }
 
 #[tokio::test]
+async fn a_team_keeps_its_package_commands_after_a_failover() {
+    if !is_root("a_team_keeps_its_package_commands_after_a_failover") {
+        return;
+    }
+    let teams = Teams::start().await;
+    teams.ok("eng", "proffer package install ./toy --yes").await;
+    let mut dirs = fs::read_dir(teams.dir.path()).expect("a directory").flatten();
+    let file =
+        dirs.find_map(|it| fs::read(it.path().join("cluster.json")).ok()).expect("the list of daemons");
+    let daemons: Value = serde_json::from_slice(&file).expect("JSON");
+    teams.ok("admin", &format!("kill -9 {}", daemons["services"][0]["pid"])).await;
+    teams.ok("ads", "proffer package install ./toy --yes").await;
+    assert_eq!(teams.ok("eng", "proffer -q framework list; proffer toy hello").await, "hello\n");
+    teams.dev.interrupt().await;
+}
+
+#[tokio::test]
 async fn residents_and_packages_preempt_only_what_they_need() {
     if !is_root("residents_and_packages_preempt_only_what_they_need") {
         return;
