@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use proffer_cluster::{AgentId, AgentState, Cluster};
+use proffer_cluster::{Agent, AgentId, AgentState, Cluster};
 use proffer_marathon::{Backoff, Decimal};
 
 use crate::plan::format::HookKind;
@@ -194,10 +194,8 @@ impl Actual {
             !(is_away && state.succeeded && hook.kind == HookKind::CaughtUp)
         });
         // Machines often fail together, so an earlier probe proves nothing.
-        if cluster
-            .agents()
-            .any(|it| it.is_silent() && self.cluster.agent(it.id).is_none_or(|old| !old.is_silent()))
-        {
+        let doubt = |it: &Agent| (it.is_silent(), it.disconnected);
+        if cluster.agents().any(|it| doubt(it) > self.cluster.agent(it.id).map(doubt).unwrap_or_default()) {
             self.hooks.retain(|hook, state| hook.kind != HookKind::Health || state.running);
         }
         self.cluster = cluster;

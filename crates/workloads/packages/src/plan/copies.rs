@@ -13,7 +13,9 @@ const REPORTS_MS: u64 = 5_000;
 /// How long a follower may be unready and stay current. It can reconnect meanwhile, or a failing leader's own check can report.
 const CUT_OFF_MS: u64 = 30_000;
 /// The same where the leader can then continue alone.
-const CUT_OFF_FAILOVER_MS: u64 = 3_000;
+pub(crate) const CUT_OFF_FAILOVER_MS: u64 = 3_000;
+/// The same for a follower whose agent has announced a restart, which may be the shutdown of its machine.
+const RESTART_MS: u64 = 10_000;
 
 /// What is known about the contents of a pod's volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -282,6 +284,7 @@ impl Survey<'_> {
             (self.task(id)?, self.leader(&id.kind).filter(|(it, _)| it.pod != *id)?);
         let at_ms = match self.installation.definition(id).1.failover {
             true if self.is_silent(task) => 0,
+            true if let Some(since) = self.actual.away_since_ms.get(&task.agent) => since + RESTART_MS,
             true => task.unready_since_ms? + CUT_OFF_FAILOVER_MS,
             false => task.unready_since_ms? + CUT_OFF_MS,
         };

@@ -10,7 +10,7 @@ use proffer_types::discovery::{FloatingVip, Vip};
 use proffer_types::framework::SERVICES_NAME;
 
 use crate::plan::actual::Task;
-use crate::plan::copies::Data;
+use crate::plan::copies::{CUT_OFF_FAILOVER_MS, Data};
 use crate::plan::format::{Endpoint, HookKind};
 use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 
@@ -53,8 +53,20 @@ impl<'a> Survey<'a> {
     /// Whether another pod may lead although this task has not ended.
     pub(crate) fn is_lost(&self, name: &TaskName) -> bool {
         let agent = self.actual.tasks.get(name).and_then(|task| self.actual.cluster.agent(task.agent));
-        agent.is_some_and(|it| it.unreachable || it.contact == Contact::Missing)
-            && self.installation.fails_over(&name.pod.kind)
+        // An agent also announces a restart when its machine shuts down. Then only the follower notices.
+        let is_abandoned = || {
+            let leads =
+                self.installation.leaders.get(&name.pod.kind).is_some_and(|it| it.index == name.pod.index);
+            self.installation.peers(&name.pod).filter(|(_, pod)| leads && pod.data.is_current()).any(
+                |(id, _)| {
+                    let since = self.task(id).and_then(|(_, task)| task.unready_since_ms);
+                    since.is_some_and(|since| since + CUT_OFF_FAILOVER_MS <= self.now)
+                },
+            )
+        };
+        agent.is_some_and(|it| {
+            it.unreachable || it.contact == Contact::Missing || (it.is_restarting() && is_abandoned())
+        }) && self.installation.fails_over(&name.pod.kind)
     }
 
     /// Whether an absent follower stays current. Its leader has failed or fences itself, and may have to be replaced.

@@ -182,7 +182,7 @@ impl History {
 
     fn disturb(&mut self) {
         let (kind, agent, pod) =
-            (self.below(9), AgentId(1 + self.below(2) as u64), ["db-0", "db-1"][self.below(2)]);
+            (self.below(10), AgentId(1 + self.below(2) as u64), ["db-0", "db-1"][self.below(2)]);
         self.cluster.log.push(format!("> disturbance {kind} of {agent:?} or {pod}"));
         match kind {
             0 => self.silence(agent),
@@ -197,6 +197,11 @@ impl History {
             }
             4 if self.cluster.masters.agent(agent).state() == AgentState::Open => self.crash(agent),
             5 => self.cluster.fail_over(),
+            9 => {
+                self.dead.get_or_insert(agent);
+                let agent = self.cluster.masters.agent(agent);
+                (agent.disconnected, agent.contact) = (true, Contact::Restarting);
+            }
             6 => {
                 let (motto, count) = (["a", "b"][self.below(2)], 1 + self.below(2));
                 self.update(&json!({"motto": motto, "controllers": count}));
