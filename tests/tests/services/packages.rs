@@ -403,5 +403,6 @@ async fn a_second_drain_waits_until_the_first_agent_is_replaced() {
     assert_eq!((&moved["pods"][0]["agent"], &moved["pods"][0]["data"]), (&json!(spare), &json!("current")));
 
     good(run(format!("agent drain {}", used[2])).await);
-    good(run(format!("agent drain {} --force --wait", used[2])).await);
+    let forced = run(format!("agent drain {} --force --wait", used[2])).await;
+    assert!(forced.code == Some(0) && forced.stderr.contains("notes may stop"), "{forced:?}");
 }

@@ -1,6 +1,6 @@
 //! `proffer agent`
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use proffer_client::admin::{DrainOptions, Error};
@@ -13,7 +13,7 @@ use proffer_types::states::MaintenanceState;
 use proffer_types::{AgentId, ErrorReason, TaskState, level};
 
 use super::Cluster;
-use super::pod_volume::Waits;
+use super::pod_volume::{Waits, installation};
 use crate::args::{AgentVerb, DrainArgs};
 use crate::fail::{Code, Failure};
 use crate::ids::{self, Use};
@@ -102,6 +102,9 @@ async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Fail
         window: args.at.zip(args.length.map(ms)),
     };
     warn(cluster, id, if args.gone { Loss::Gone } else { Loss::Drain }, false).await?;
+    if options.deadline_ms != NO_DEADLINE || options.window.is_some() {
+        warn_of_outage(cluster, id, &options).await;
+    }
     let done = cluster.admin.drain_agent(id, &options).await;
     done.map_err(|error| refused(cluster, id, error))?;
     if args.wait {
@@ -116,6 +119,36 @@ async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Fail
         _ => format!("{agent} is drained: it had no tasks"),
     };
     report(cluster, id, out, text).await
+}
+
+/// A fixed time stops a pod even if another replica is out of service then.
+async fn warn_of_outage(cluster: &Cluster, id: AgentId, options: &DrainOptions) -> Option<()> {
+    let (from, length) = options.window.unwrap_or_else(|| (text::now_ms(), u64::MAX));
+    let is_out = |row: &&AgentRow| {
+        let mut windows = row
+            .windows
+            .iter()
+            .map(|it| (it.begins_ms.saturating_sub(it.notice_ms), it.begins_ms + it.length_ms));
+        row.drain.is_some()
+            || !row.connected
+            || windows.any(|(begins, ends)| begins < from.saturating_add(length) && from < ends)
+    };
+    let (agents, volumes) =
+        (cluster.admin.agents().await.ok()?, cluster.admin.volumes(&VolumeFilter::default()).await.ok()?);
+    for role in BTreeSet::from_iter(volumes.iter().filter(|it| it.agent_id == id.0).map(|it| &it.role)) {
+        let Some(detail) = installation(cluster, role).await else { continue };
+        let on = |agent: AgentId| {
+            detail.pods.iter().filter(move |pod| pod.agent == Some(agent.text(cluster.cell())))
+        };
+        let mut absent = agents.iter().filter(|row| row.id != id).filter(is_out).flat_map(|row| on(row.id));
+        if let Some(pod) = absent.find(|pod| on(id).any(|own| own.kind == pod.kind)) {
+            let (name, pod) = (text::clean(&detail.summary.name), text::clean(&pod.name));
+            tell!(
+                "warning: {name} may stop, because the agent of its {pod} is out of service at the same time"
+            );
+        }
+    }
+    Some(())
 }
 
 /// Shows what is left until the agent is drained.

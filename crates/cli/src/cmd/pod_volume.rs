@@ -66,7 +66,7 @@ async fn find(cluster: &Cluster, name: &VolumeName) -> Option<Finding> {
     by_names(&text, &volume::list(cluster, &filter).await.ok()?)
 }
 
-async fn installation(cluster: &Cluster, role: &str) -> Option<Detail> {
+pub(super) async fn installation(cluster: &Cluster, role: &str) -> Option<Detail> {
     let all: Vec<Summary> = api::items(get(cluster, "packages").await?, "packages").ok()?;
     let own = all.into_iter().find(|it| it.role == role && it.state == State::Installed)?;
     get(cluster, &format!("packages/{}", own.name)).await
