@@ -6,8 +6,8 @@ use std::time::Duration;
 use proffer_client::backups::BackupPiece;
 use proffer_client::volumes::{Volume, VolumeFilter, VolumeMove};
 use proffer_marathon::Claim;
+use proffer_packages::plan::records::PodState;
 use proffer_types::claim::{MOVE_LEASE_MS, MoveStep};
-use proffer_types::framework::SERVICES_NAME;
 use proffer_types::volume::VolumeState;
 use proffer_types::{AgentId, ErrorReason, Resources, Role};
 use tokio::signal::unix::{SignalKind, signal};
@@ -23,6 +23,7 @@ use crate::render::{Out, tell, text};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// For an agent to reconnect or to report, and for a task to be launched on the moved volume.
 const PATIENCE: Duration = Duration::from_secs(45);
+const START_TIMEOUT: Duration = Duration::from_secs(600);
 /// A change of the leader or an agent's restart aborts a transfer.
 const ATTEMPTS: u32 = 3;
 
@@ -36,6 +37,12 @@ pub(super) async fn run(cluster: &Cluster, args: &MoveArgs, out: &Out) -> Result
         signal(kind).map_err(|error| Failure::new(Code::Failed, format!("cannot handle signals: {error}")))
     };
     let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut signalled = async || {
+        tokio::select! {
+            _ = interrupt.recv() => Failure::new(Code::Failed, "interrupted"),
+            _ = terminate.recv() => Failure::new(Code::Failed, "terminated"),
+        }
+    };
     for group in &groups {
         names.extend(group.iter().map(|it| &it.name));
         let mut mover = Mover { cluster, started: Vec::new() };
@@ -45,8 +52,7 @@ pub(super) async fn run(cluster: &Cluster, args: &MoveArgs, out: &Out) -> Result
         };
         let result = tokio::select! {
             result = mover.run(group, to, args) => result,
-            _ = interrupt.recv() => Err(Failure::new(Code::Failed, "interrupted")),
-            _ = terminate.recv() => Err(Failure::new(Code::Failed, "terminated")),
+            failure = signalled() => Err(failure),
         };
         let Err(failure) = result else { continue };
         let failure = mover.undo(failure).await;
@@ -61,6 +67,14 @@ pub(super) async fn run(cluster: &Cluster, args: &MoveArgs, out: &Out) -> Result
             Code::Conflict,
             format!("these volumes were not moved: {}", left.join(", ")),
         ));
+    }
+    // Only now, because a pod may need another one of the same machine.
+    for volume in groups.iter().map(|group| &group[0]).filter(|_| to.is_some() && !args.force) {
+        let mover = Mover { cluster, started: Vec::new() };
+        tokio::select! {
+            result = mover.await_restart(volume) => result?,
+            failure = signalled() => return Err(failure.next("the move itself is complete")),
+        }
     }
     if out.format() == Format::Table {
         return Ok(());
@@ -239,10 +253,7 @@ impl<'a> Mover<'a> {
         if let Some((volume, _)) = moved.first() {
             self.release(volume).await;
         }
-        match moved.first().filter(|_| !args.force) {
-            Some((volume, _)) => self.await_restart(volume).await,
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     async fn renew(&self) -> Failure {
@@ -269,7 +280,16 @@ impl<'a> Mover<'a> {
         for attempt in 1.. {
             match self.copy(source, copy).await {
                 Ok(()) => break,
-                Err(failure) if attempt == ATTEMPTS || failure.code != Code::Unavailable => {
+                Err(failure) if attempt == ATTEMPTS => {
+                    let what = format!(
+                        "the transfer of volume {name} was interrupted {ATTEMPTS} times: {}",
+                        failure.what
+                    );
+                    return Err(
+                        Failure::new(failure.code, what).next("check both agents with `proffer agent list`")
+                    );
+                }
+                Err(failure) if failure.code != Code::Unavailable => {
                     return Err(failure);
                 }
                 Err(failure) => self.say(&format!("{}; trying again", failure.what)),
@@ -336,22 +356,35 @@ impl<'a> Mover<'a> {
             .ok()
     }
 
-    /// Other work can take the room, and keep a service from following its volume.
+    /// Other work can take the room, and another replica can fail meanwhile.
     async fn await_restart(&self, old: &Volume) -> Result<(), Failure> {
-        let is_managed = old.framework_name == SERVICES_NAME
-            && old.users.iter().any(|it| it.framework_id == old.framework_id);
-        let (name, deadline) = (&old.name, Instant::now() + PATIENCE);
-        while is_managed && !self.cluster.admin.volume(name).await?.in_use {
-            if Instant::now() > deadline {
+        let (name, began, mut said) = (&old.name, Instant::now(), String::new());
+        let is_resident = name.rsplit('/').next().and_then(Claim::owner).is_some();
+        loop {
+            let in_use = self.cluster.admin.volume(name).await?.in_use;
+            let pods =
+                pod_volume::installation(self.cluster, &old.role).await.into_iter().flat_map(|it| it.pods);
+            let (why, is_starting) = match pods.into_iter().find(|pod| pod.volume.as_ref() == Some(name)) {
+                Some(pod) if pod.state == PodState::Stopped || (pod.serves && in_use) => return Ok(()),
+                Some(pod) => (pod.waiting.unwrap_or_default(), in_use && pod.state == PodState::Starting),
+                None if in_use || !(is_resident && old.in_use) => return Ok(()),
+                None => ("its task has not started".to_owned(), false),
+            };
+            if began.elapsed() > if is_starting { START_TIMEOUT } else { PATIENCE } {
                 let next = format!(
-                    "`proffer service list` says why; `proffer volume move {name} --to {}` moves it back",
+                    "`proffer service list` shows its progress; `proffer volume move {name} --to {}` moves it back",
                     old.hostname
                 );
-                let what = format!("volume {name} was moved, but its task has not started there");
-                return Err(Failure::new(Code::Failed, what).next(text::clean(&next)));
+                return Err(Failure::new(
+                    Code::Failed,
+                    text::clean(&format!("volume {name} was moved, but {why}")),
+                )
+                .next(text::clean(&next)));
+            } else if why != said && began.elapsed() > Duration::from_secs(3) {
+                self.say(&format!("{name}: {why}"));
+                said = why;
             }
             sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 }

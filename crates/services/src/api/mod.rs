@@ -66,7 +66,7 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "services", rest @ ..] => services::route(call, rest).await,
         ["proffer", "v1", "packages", rest @ ..] => packages::route(call, rest).await,
         ["proffer", "v1", "deployments", rest @ ..] => deployments::route_progress(call, rest).await,
-        ["proffer", "v1", "volume-move"] => call.only("GET").and_then(|()| volumes::check_move(call)),
+        ["proffer", "v1", "volume-move"] => Box::pin(volumes::check_move(call)).await,
         ["proffer", "v1", "resume"] => Box::pin(resume::route(call)).await,
         ["proffer", "v1", "dry-run", rest @ ..] => Box::pin(dry_run::route(call, rest)).await,
         ["proffer", "v1", "jobs", rest @ ..] => Box::pin(jobs::route(call, rest)).await,

@@ -151,12 +151,15 @@ pub(super) async fn route(call: &Call, id: &PathId) -> Reply {
 }
 
 /// Says why the service or package that uses `volume` may not run on `agent`, or null.
-pub(super) fn check_move(call: &Call) -> Reply {
-    let agent = call.parameter("agent").and_then(|text| call.view.actual.agent(AgentId::parse(text).ok()?.1));
+pub(super) async fn check_move(call: &Call) -> Reply {
+    call.only("GET")?;
     let volume = call.parameter("volume").unwrap_or_default();
     let (role, name) =
         volume.rsplit_once('/').ok_or_else(|| Fault::new(400, "`volume` must be ROLE/NAME"))?;
     call.access.require(role)?;
+    // The loops' own lists lack the tasks of the last seconds.
+    let cluster = call.services.packages.cluster().await.map_err(|error| Fault::new(503, error))?;
+    let agent = call.parameter("agent").and_then(|text| cluster.agent(AgentId::parse(text).ok()?.1));
     let agent = agent.ok_or_else(|| Fault::new(404, "`agent` must be the full id of an agent"))?;
     let packages = call.services.packages.snapshot();
     let objection = match packages.installations.values().find(|it| it.role == role) {

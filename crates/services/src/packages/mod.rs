@@ -72,6 +72,11 @@ impl Packages {
         self.term.admin.roles().await
     }
 
+    /// The agents and volumes as they are now.
+    pub(crate) async fn cluster(&self) -> Result<proffer_cluster::Cluster, proffer_client::admin::Error> {
+        Ok(crate::observe::list(&self.term.admin).await?.0)
+    }
+
     fn send(&self, message: Message) {
         // If the engine has stopped, the term is about to end.
         drop(self.messages.send(message));

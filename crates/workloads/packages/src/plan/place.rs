@@ -149,6 +149,11 @@ impl<'a> Survey<'a> {
             _ if self.is_moving(id) => return Some(format!("its volume {claim} is being moved")),
             AgentState::Open if needs_volume => self.volume(id),
             AgentState::Open => return None,
+            _ if needs_volume => {
+                return Some(format!(
+                    "its agent {host} is drained or deactivated; reactivate it, or run `proffer volume move {claim} --to AGENT`"
+                ));
+            }
             _ => return Some(format!("its agent {host} is drained or deactivated")),
         };
         let why = match volume.map(|volume| volume.state) {
