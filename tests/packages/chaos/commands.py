@@ -283,7 +283,7 @@ class Operator:
         pod = self.any_pod()
         agent, directory = pod["agent"], self.agent_directory(pod)
         index = int(directory.name.removeprefix("agent-")) - 1
-        volumes = [other["volume"] for other in self.pods() if other["agent"] == agent and other["volume"]]
+        volumes = [one["name"] for one in self.query("volume", "list", "--agent", agent)["volumes"] if one["state"] == "READY"]
 
         def declare() -> bool:
             # `proffer dev` restarts the agent, after a pause that doubles each time.

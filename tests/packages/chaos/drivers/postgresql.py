@@ -1,6 +1,7 @@
 """A psycopg pool commits a row for each write, and overwrites one of 64 large values in the same transaction."""
 
 import importlib
+import logging
 import os
 import socket
 from collections.abc import Iterator
@@ -64,6 +65,7 @@ class Driver(System):
     def prepare(self) -> None:
         if not self.pool:
             self.client, detail = self.library("psycopg[binary]==3.2.9 psycopg-pool==3.2.6", "psycopg_pool"), self.show()
+            logging.getLogger("psycopg.pool").setLevel(logging.ERROR)
             with socket.create_server(("127.0.0.1", 0)) as probe:
                 port = str(probe.getsockname()[1])
             relay = ["/usr/bin/python3", "-c", RELAY, port, detail["endpoints"][0]["leader_vip"]]
