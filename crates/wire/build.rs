@@ -38,6 +38,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .fold(tonic_prost_build::configure(), |builder, name| {
             builder.type_attribute(format!(".proffer.admin.v1.{name}"), "#[non_exhaustive]")
         })
+        .type_attribute(".proffer.common.v1.MoveStep", "#[non_exhaustive]")
         .build_client(rpc)
         .build_server(rpc)
         .build_transport(rpc)
