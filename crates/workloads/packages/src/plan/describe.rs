@@ -120,7 +120,12 @@ impl Survey<'_> {
             mem_bytes: shapes.clone().map(|shape| shape.mem_bytes).sum(),
             disk_bytes: shapes.map(|shape| shape.disk_bytes).sum(),
             waiting,
-            ui: endpoints.iter().filter_map(|it| it.url.clone()).find(|url| url.starts_with("http")),
+            ui: endpoints
+                .iter()
+                .filter(|it| it.healthy)
+                .chain(&endpoints)
+                .filter_map(|it| it.url.clone())
+                .find(|url| url.starts_with("http")),
             revision: installation.target,
             changed_ms: installation.changed_ms,
         };
