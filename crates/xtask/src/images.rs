@@ -16,12 +16,15 @@ const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 const START_LIMIT: Duration = Duration::from_secs(30);
 const RECIPES: &str = "tests/packages/images";
 /// The tests that have no recipe of their own, with those that they use.
-const SHARED: [(&str, &[&str]); 7] = [
+const SHARED: [(&str, &[&str]); 10] = [
     ("crime-demo", &["influxdb", "kafka", "redis", "spark"]),
     ("crime-demo-stores", &["cassandra", "hdfs", "influxdb", "kafka", "spark"]),
     ("hadoop", &["hdfs"]),
     ("jupyter-spark", &["jupyter", "spark"]),
     ("kafka-controllers", &["kafka"]),
+    ("kafka-machines", &["kafka"]),
+    ("cassandra-upkeep", &["cassandra"]),
+    ("released", &["cassandra", "hdfs", "kafka", "postgresql", "redis"]),
     ("kafka-network", &["kafka"]),
     ("manual", &["kafka", "spark"]),
 ];
