@@ -79,7 +79,7 @@ pub(crate) const SERVICE: &[Row] = &[
     ),
     (
         "a drain within 500 million years",
-        |b| Ask::DrainAgent(admin::DrainAgentRequest { deadline_ms: u64::MAX, ..drain(b) }),
+        |b| Ask::DrainAgent(admin::DrainAgentRequest { deadline_ms: u64::MAX - 1, ..drain(b) }),
         (INVALID, FIELD, "deadline_ms: must be at most"),
     ),
     (
