@@ -186,14 +186,15 @@ async fn an_instance_follows_its_volumes_off_a_drained_agent() {
     holds(&services, (2, 1)).await;
 
     run(&services, &format!("agent reactivate {}", from[0])).await;
+    run(&services, "service remove db --wait").await;
     let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 8}});
     let two = json!({"id": "/two", "cmd": "sleep 3600", "cpus": 0.1, "mem": 32, "instances": 2,
-        "constraints": [["hostname", "UNIQUE"]], "container": {"volumes": [volume]}});
+        "requirePorts": true, "portDefinitions": [{"port": 31799}], "container": {"volumes": [volume]}});
     let file = services.cluster.dir().join("two.json");
     std::fs::write(&file, two.to_string()).expect("written");
     run(&services, &format!("service add {} --wait", file.display())).await;
     let both =
         crate::volumes::cli(&services.cluster, &format!("volume move --from {} --to {}", from[0], to[0]))
             .await;
-    crate::volumes::refused(&both, 6, "hostname:UNIQUE");
+    crate::volumes::refused(&both, 6, "port 31799");
 }
