@@ -255,6 +255,9 @@ impl<'a> Actor<'a, '_> {
         {
             self.hook(&leader.pod, HookKind::Health, leader);
         }
+        if let Some(at_ms) = survey.abandoned_at(name) {
+            self.is_due(at_ms);
+        }
         if survey.is_silent(task) {
             return note(PodState::Unreachable, format!("its agent {host} is unreachable"));
         } else if survey.outdated_leader(&id.kind) == Some(name) {

@@ -14,6 +14,9 @@ use crate::plan::copies::{CUT_OFF_FAILOVER_MS, Data};
 use crate::plan::format::{Endpoint, HookKind};
 use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 
+/// How long a leader's agent may restart if the follower reads a shared log, and so stays ready without the leader.
+const SHARED_LOG_RESTART_MS: u64 = 20_000;
+
 impl Installation {
     /// Whether the target release and those of all pods of the type allow a failover.
     pub(crate) fn fails_over(&self, kind: &str) -> bool {
@@ -53,20 +56,25 @@ impl<'a> Survey<'a> {
     /// Whether another pod may lead although this task has not ended.
     pub(crate) fn is_lost(&self, name: &TaskName) -> bool {
         let agent = self.actual.tasks.get(name).and_then(|task| self.actual.cluster.agent(task.agent));
-        // An agent also announces a restart when its machine shuts down. Then only the follower notices.
-        let is_abandoned = || {
-            let leads =
-                self.installation.leaders.get(&name.pod.kind).is_some_and(|it| it.index == name.pod.index);
-            self.installation.peers(&name.pod).filter(|(_, pod)| leads && pod.data.is_current()).any(
-                |(id, _)| {
-                    let since = self.task(id).and_then(|(_, task)| task.unready_since_ms);
-                    since.is_some_and(|since| since + CUT_OFF_FAILOVER_MS <= self.now)
-                },
-            )
-        };
-        agent.is_some_and(|it| {
-            it.unreachable || it.contact == Contact::Missing || (it.is_restarting() && is_abandoned())
-        }) && self.installation.fails_over(&name.pod.kind)
+        let is_abandoned = || self.abandoned_at(name).is_some_and(|at_ms| at_ms <= self.now);
+        agent.is_some_and(|it| it.unreachable || it.contact == Contact::Missing || is_abandoned())
+            && self.installation.fails_over(&name.pod.kind)
+    }
+
+    /// When a leader counts as lost although its agent has announced a restart, as it also does when its machine shuts down.
+    pub(crate) fn abandoned_at(&self, name: &TaskName) -> Option<u64> {
+        let (installation, kind) = (self.installation, &name.pod.kind);
+        let agent = self.actual.tasks.get(name)?.agent;
+        self.actual.cluster.agent(agent).filter(|it| it.is_restarting() && installation.fails_over(kind))?;
+        installation.leaders.get(kind).filter(|it| it.index == name.pod.index)?;
+        let followers = installation.peers(&name.pod).filter(|(_, pod)| pod.data.is_current());
+        let times = followers.filter_map(|(id, _)| match self.task(id)? {
+            (_, task) if installation.has_shared_log(kind) && !self.is_away(task) => {
+                Some(self.actual.away_since_ms.get(&agent)? + SHARED_LOG_RESTART_MS)
+            }
+            (_, task) => Some(task.unready_since_ms? + CUT_OFF_FAILOVER_MS),
+        });
+        times.min()
     }
 
     /// Whether an absent follower stays current. Its leader has failed or fences itself, and may have to be replaced.

@@ -294,3 +294,15 @@ fn after_both_machines_fail_either_one_suffices() {
         );
     }
 }
+
+#[test]
+fn a_follower_of_a_shared_log_takes_over_after_a_shutdown() {
+    let mut cluster = pair(&format!("{CHECKED}\nmax = 2\nshared_log = true\nfailover = true"));
+    let (began, id) = (cluster.now, cluster.task("db-0").1.agent);
+    let agent = cluster.masters.agent(id);
+    (agent.disconnected, agent.contact) = (true, Contact::Restarting);
+    while !cluster.pod("db-1").leads {
+        assert!(cluster.event(), "{:?}", cluster.log);
+    }
+    assert_eq!(cluster.now - began, 20_000);
+}
