@@ -14,6 +14,8 @@ with Cluster() as cluster:
     cluster.run("hdfs", "put", str(file), "/first")
     assert cluster.run("hdfs", "dfs", "-cat", "/first") == TEXT
     cluster.answered("hdfs")
+    config = cluster.run("hdfs", "dns-config")
+    assert config.count(".hdfs.marathon.mesos:") == 4, config
 
     assert cluster.run("hdfs", "dfs", "-stat", "%o", "/first") == f"{32 << 20}\n"
     report = cluster.run("hdfs", "dfsadmin", "-report")
@@ -63,6 +65,8 @@ with Cluster() as cluster:
     pod("replace", "journal", "1", "--delete-data")
     cluster.run("package", "pod", "hdfs", "stop", "journal", "2")
     pod("replace", "name", "0", "--delete-data")
+    client = "cat > /tmp/core-site.xml && HADOOP_OPTS=-Xmx96m /opt/hadoop/bin/hdfs --config /tmp dfs -cat /first"
+    assert cluster.run("exec", "-i", cluster.pod("hdfs", "data-0")["task"], "--", "sh", "-c", client, text=config) == TEXT
     cluster.run("package", "uninstall", "hdfs", "--yes")
     cluster.run("package", "install", "hdfs", "--yes", "--timeout=15m")
     assert cluster.run("hdfs", "dfs", "-cat", "/first", "/second", "/single") == TEXT * 22
