@@ -206,4 +206,11 @@ async fn a_damaged_copy_does_not_replace_its_original() {
     until("the copy", LIMIT, async || listed().await.1.filter(|it| it.copied)).await;
     refused(&cli(&cluster, &format!("volume move db/pg --to {to}")).await, 1, "differs from the original");
     assert_eq!(good(sh(&cluster, "db/pg", "cat data/row").await), "2\n");
+
+    until("another move", LIMIT, async || admin.move_volume("db/pg", &step).await.ok()).await;
+    good(cli(&cluster, "volume move db/pg --cancel").await);
+    assert!(
+        admin.volumes_with_moves(&Default::default()).await.expect("a list").iter().all(|it| it.1.is_none())
+    );
+    assert_eq!(good(sh(&cluster, "db/pg", "cat data/row").await), "2\n");
 }

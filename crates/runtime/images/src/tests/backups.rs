@@ -143,3 +143,20 @@ fn a_manifest_ignores_holes_and_order_but_no_content() {
         assert_ne!(manifest(names, true, last, mode), original);
     }
 }
+
+#[test]
+fn a_manifest_refuses_acls() {
+    let dir = tempfile::tempdir().unwrap();
+    // Version 2, and then the entries of the owner, the group and the others.
+    let acl =
+        [&[2, 0, 0, 0][..], &[1, 4, 32].map(|tag| [tag, 0, 7, 0, 255, 255, 255, 255]).concat()].concat();
+    match rustix::fs::setxattr(dir.path(), "system.posix_acl_default", &acl, rustix::fs::XattrFlags::empty())
+    {
+        Err(rustix::io::Errno::NOTSUP) => {
+            return println!("SKIPPED: a_manifest_refuses_acls: the file system has no ACLs");
+        }
+        result => result.unwrap(),
+    }
+    let error = crate::manifest(File::open(dir.path()).unwrap().into(), Vec::new()).unwrap_err();
+    assert!(error.source.to_string().contains("setfacl"), "{error}");
+}
