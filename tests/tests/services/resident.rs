@@ -198,3 +198,32 @@ async fn an_instance_follows_its_volumes_off_a_drained_agent() {
             .await;
     crate::volumes::refused(&both, 6, "port 31799");
 }
+
+#[tokio::test]
+async fn an_instance_keeps_running_if_the_new_agent_could_not_run_it() {
+    let Some(busybox) = busybox("an_instance_keeps_running_if_the_new_agent_could_not_run_it") else {
+        return;
+    };
+    let registry =
+        Registry::serving(&[Parts::new("box", vec![layer(busybox)], json!({"Env": ["PATH=/bin"]}))]).await;
+    let mut cluster = Cluster::prepare(&options(3));
+    let mirror = format!("docker.io=http://{}", registry.image("").trim_end_matches('/'));
+    for (agent, host) in cluster.agents.iter_mut().zip(["a", "b", "c"]) {
+        agent.flag("--image-mirrors", &mirror);
+        agent.flag("--hostname", host);
+    }
+    let services = Services::on(cluster.started().await, 1).await;
+    let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 8}});
+    let app = json!({"id": "/db", "cmd": "echo up; sleep 3600", "cpus": 0.1, "mem": 32, "constraints": [["hostname", "UNLIKE", "c"]],
+        "container": {"docker": {"image": "lib/box:1"}, "volumes": [volume]}});
+    services.api.ok("POST", "/v2/apps", app).await;
+    prints(&services, &["up"]).await;
+    let task = until("its task", LIMIT, async || services.api.running("/db").await.pop()).await;
+    let home = crate::volumes::show(&services.cluster, "services/db.0.data").await["hostname"].take();
+    registry.make_private();
+    for (to, cause) in [("c", "constraint"), (if home == "a" { "b" } else { "a" }, "cannot pull")] {
+        let line = format!("volume move services/db.0.data --to {to}");
+        crate::volumes::refused(&crate::volumes::cli(&services.cluster, &line).await, 6, cause);
+    }
+    assert_eq!(services.api.running("/db").await[0]["id"], task["id"]);
+}

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use proffer_client::admin::Error;
 use proffer_client::rows::AgentRow;
+use proffer_types::AgentId;
 use proffer_types::states::Reachability;
 use serde_json::{Value, json};
 
@@ -95,7 +96,7 @@ async fn pull(cluster: &Cluster, image: &str, given: &[String], out: &Out) -> Re
         return Err(Failure::new(Code::Unavailable, "no agent is available").next("proffer agent list"));
     }
     let asked = agents.into_iter().map(async |agent| {
-        let pulled = pull_one(cluster, &agent, image).await;
+        let pulled = pull_one(cluster, agent.id, image).await;
         (agent, pulled)
     });
     let (pulled, failed) = sift(cluster, join_all(asked).await)?;
@@ -107,12 +108,12 @@ async fn pull(cluster: &Cluster, image: &str, given: &[String], out: &Out) -> Re
     verdict(failed)
 }
 
-async fn pull_one(cluster: &Cluster, agent: &AgentRow, image: &str) -> Result<String, Error> {
-    let mut pull = cluster.admin.pull_image(agent.id, image).await?;
+pub(super) async fn pull_one(cluster: &Cluster, agent: AgentId, image: &str) -> Result<String, Error> {
+    let mut pull = cluster.admin.pull_image(agent, image).await?;
     let mut digest = String::new();
     while let Some(news) = pull.next().await? {
         if !news.message.is_empty() && !cluster.quiet {
-            tell!("{}: {}", agent.id.text(cluster.cell()), text::clean(&news.message));
+            tell!("{}: {}", agent.text(cluster.cell()), text::clean(&news.message));
         }
         digest = news.digest;
     }

@@ -8,13 +8,14 @@ use proffer_client::volumes::{Volume, VolumeFilter, VolumeMove};
 use proffer_marathon::Claim;
 use proffer_packages::plan::records::PodState;
 use proffer_types::claim::{MOVE_LEASE_MS, MoveStep};
+use proffer_types::framework::SERVICES_NAME;
 use proffer_types::volume::VolumeState;
 use proffer_types::{AgentId, ErrorReason, Resources, Role};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
 
 use super::pod_volume::{self, Waits};
-use super::{Cluster, volume};
+use super::{Cluster, image, volume};
 use crate::args::Format;
 use crate::args::volume::MoveArgs;
 use crate::fail::{Code, Failure};
@@ -197,15 +198,33 @@ impl<'a> Mover<'a> {
             return Err(
                 refusal(why).next(format!("raise that with `proffer volume grow {name} --size SIZE`"))
             );
+        } else if force {
+            return Ok(());
         }
         let route = format!("volume-move?volume={name}&agent={}", to.text(self.cluster.cell()));
-        let answer: serde_json::Value = pod_volume::get(self.cluster, &route).await.unwrap_or_default();
-        match answer["objection"].as_str().filter(|_| !force) {
-            Some(why) => {
-                Err(refusal(format!("the new agent {why}")).next("choose another one, or add --force"))
+        let Some(answer) = pod_volume::get::<serde_json::Value>(self.cluster, &route).await else {
+            if volume.framework_name == SERVICES_NAME {
+                tell!(
+                    "warning: proffer-services has not checked the constraints and images for volume {name}"
+                );
             }
-            None => Ok(()),
+            return Ok(());
+        };
+        let unfit =
+            |why: &str| refusal(format!("the new agent {why}")).next("choose another one, or add --force");
+        if let Some(why) = answer["objection"].as_str() {
+            return Err(unfit(why));
         }
+        for image in answer["images"].as_array().into_iter().flatten().filter_map(|it| it.as_str()) {
+            match image::pull_one(self.cluster, to, image).await.map_err(Failure::from) {
+                Ok(_) => {}
+                Err(failure) if failure.code == Code::Denied => {
+                    self.say(&format!("you may not pull {image} in advance, so its task will pull it"));
+                }
+                Err(failure) => return Err(unfit(&format!("cannot pull {image}: {}", failure.what))),
+            }
+        }
+        Ok(())
     }
 
     async fn run(&mut self, group: &'a [Volume], to: AgentId, args: &MoveArgs) -> Result<(), Failure> {

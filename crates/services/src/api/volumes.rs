@@ -150,7 +150,7 @@ pub(super) async fn route(call: &Call, id: &PathId) -> Reply {
     ok(&json!({"volumes": Vec::from_iter(wiping)}))
 }
 
-/// Says why the service or package that uses `volume` may not run on `agent`, or null.
+/// Says why the service or package that uses `volume` may not run on `agent`, or null, and which images it needs.
 pub(super) async fn check_move(call: &Call) -> Reply {
     call.only("GET")?;
     let volume = call.parameter("volume").unwrap_or_default();
@@ -162,17 +162,34 @@ pub(super) async fn check_move(call: &Call) -> Reply {
     let agent = call.parameter("agent").and_then(|text| cluster.agent(AgentId::parse(text).ok()?.1));
     let agent = agent.ok_or_else(|| Fault::new(404, "`agent` must be the full id of an agent"))?;
     let packages = call.services.packages.snapshot();
-    let objection = match packages.installations.values().find(|it| it.role == role) {
-        Some(owner) => Survey::new(owner, &packages.actual, call.now).objection_to_move(volume, agent),
-        None => objection(&call.view, role, name, agent),
+    let (objection, images) = match packages.installations.values().find(|it| it.role == role) {
+        Some(owner) => {
+            let survey = Survey::new(owner, &packages.actual, call.now);
+            (survey.objection_to_move(volume, agent), survey.images_for(volume))
+        }
+        None => {
+            let found = Claim::owner(name).and_then(|(id, number)| {
+                let spec =
+                    call.view.desired.tree().get(&id).map(|it| &it.spec).filter(|it| it.role() == role)?;
+                Some((objection(&call.view, spec, number, agent), images(spec)))
+            });
+            found.unwrap_or_default()
+        }
     };
-    ok(&json!({"objection": objection}))
+    ok(&json!({"objection": objection, "images": images}))
 }
 
-fn objection(view: &View, role: &str, name: &str, to: &Agent) -> Option<String> {
-    let (id, number) = Claim::owner(name)?;
-    let spec = view.desired.tree().get(&id).map(|it| &it.spec).filter(|it| it.role() == role)?;
-    let others = volumes(&view.desired, &view.actual, &id, role).into_iter();
+/// Omits images with a pull secret, which only a task can use.
+fn images(spec: &Spec) -> Vec<String> {
+    let docker = spec.as_app().and_then(|app| app.container.as_ref()?.docker.as_ref());
+    let members = spec.as_pod().into_iter().flat_map(|pod| &pod.containers).flat_map(|it| &it.image);
+    let all =
+        members.map(|it| (&it.id, &it.pull_config)).chain(docker.map(|it| (&it.image, &it.pull_config)));
+    all.filter(|(_, secret)| secret.is_none()).map(|(image, _)| image.clone()).collect()
+}
+
+fn objection(view: &View, spec: &Spec, number: u16, to: &Agent) -> Option<String> {
+    let others = volumes(&view.desired, &view.actual, spec.id(), spec.role()).into_iter();
     let others = others.filter(|(owner, _, state)| owner.number != number && *state == VolumeUse::Attached);
     let homes = BTreeMap::from_iter(others.map(|(owner, volume, _)| (owner.number, volume.agent)));
     let fit = Fit::of(spec, &[]).among(

@@ -175,6 +175,16 @@ impl<'a> Survey<'a> {
         available.contains(&ports).then_some(ports)
     }
 
+    /// The images of the pod that has this volume.
+    pub fn images_for(&self, volume: &str) -> Vec<String> {
+        let pod = self.installation.present().find(|(id, _)| self.claim(id) == volume);
+        let shape = pod.map(|(id, _)| self.installation.definition(id).1);
+        let images = shape.into_iter().flat_map(|it| {
+            [self.installation.pinned(&it.image)].into_iter().chain(it.mounts.values().cloned())
+        });
+        images.filter(|it| !it.is_empty()).collect()
+    }
+
     /// Why the pod that has this volume may not run on an agent.
     pub fn objection_to_move(&self, volume: &str, to: &Agent) -> Option<String> {
         let (id, _) = self.installation.present().find(|(id, _)| self.claim(id) == volume)?;
