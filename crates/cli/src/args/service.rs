@@ -198,8 +198,8 @@ pub(crate) struct ChangeArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct FileArgs {
-    /// The file, or - for standard input.
-    #[arg(value_name = "FILE")]
+    /// The file, or - for standard input. A directory stands for the files in `COMPOSE_FILE`, or else for its compose.yaml.
+    #[arg(value_name = "FILE", default_value = ".")]
     pub(crate) file: PathBuf,
     /// Compose files that override it, in order [default: the compose.override.yaml beside a compose.yaml].
     #[arg(value_name = "FILE")]

@@ -1,8 +1,10 @@
 //! `.env` and the files of `env_file`. Unlike those of `docker run --env-file`, they have quotes, comments and variables.
 
+use std::path::Path;
+
 use crate::field::Notes;
 use crate::variables::{Values, Variables};
-use crate::{FILE_BYTES_MAX, Source};
+use crate::{Entry, FILE_BYTES_MAX, Source};
 
 /// The text of a file, without byte order marks and with LF line ends.
 pub(crate) fn decode(Source { name, bytes }: &Source, notes: &Notes) -> Option<String> {
@@ -21,6 +23,27 @@ pub(crate) fn decode(Source { name, bytes }: &Source, notes: &Notes) -> Option<S
             None
         }
     }
+}
+
+/// The variables of `--env-file`, or else of `.env`.
+pub(crate) fn defaults(directory: &Path, env_files: &[Source], variables: &Variables<'_>) -> Values {
+    let mut values = Values::new();
+    env_files.iter().for_each(|file| read(file, false, variables, &mut values));
+    if env_files.is_empty() {
+        match variables.host.open(&directory.join(".env")) {
+            Ok(Entry::File(bytes)) => {
+                read(&Source { name: ".env".into(), bytes }, false, variables, &mut values)
+            }
+            // A directory of this name is a Python environment.
+            Ok(Entry::Missing | Entry::Directory(_)) => {}
+            Err(why) => variables.notes.refuse(
+                ".env",
+                format!("cannot be read: {why}"),
+                "name another with --env-file",
+            ),
+        }
+    }
+    values
 }
 
 /// Adds the variables of a file to `values`. With `is_raw`, a value is the rest of its line.

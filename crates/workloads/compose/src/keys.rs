@@ -15,30 +15,28 @@ pub(crate) struct Keys {
 }
 
 const REMOVE: &str = "remove it";
-const RESOLVE: &str = "let Compose resolve it: `docker compose config | proffer service add -`";
 
 const fn only(known: &'static str) -> Keys {
     Keys { known, ignored: &[], refused: &[] }
 }
 
 pub(crate) const PROJECT: Keys = Keys {
-    known: "version name services networks volumes secrets configs",
+    known: "version name include services networks volumes secrets configs",
     ignored: &[],
-    refused: &[("include", RESOLVE), ("models", REMOVE)],
+    refused: &[("models", REMOVE)],
 };
 
 pub(crate) const SERVICE: Keys = Keys {
     known: "image build pull_policy command entrypoint environment env_file deploy scale cpus mem_limit mem_reservation \
             ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
             depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
-            stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles",
+            stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends",
     ignored: &[
         ("logging", "the agent keeps the output for `proffer service logs`"),
         ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
         ("develop", "files are not watched"),
     ],
     refused: &[
-        ("extends", RESOLVE),
         ("device_cgroup_rules", "remove it, and list the devices under devices"),
         ("security_opt", "remove it, or choose a seccomp profile in x-proffer.container.linuxInfo"),
         ("volumes_from", "give the data to one service, and let the others reach it over the network"),
@@ -77,6 +75,8 @@ pub(crate) const DEPLOY: Keys = Keys {
     ],
 };
 
+pub(crate) const INCLUDE: Keys = only("path project_directory env_file");
+pub(crate) const EXTENDS: Keys = only("service file");
 pub(crate) const RESOURCES: Keys = only("limits reservations");
 pub(crate) const LIMITS: Keys = only("cpus memory pids");
 pub(crate) const RESERVATIONS: Keys = Keys {

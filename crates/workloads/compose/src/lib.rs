@@ -1,12 +1,13 @@
 //! Docker Compose files, translated into the definitions of services and jobs. No I/O: the caller supplies a [`Host`].
 //!
-//! Each file is parsed (`yaml`), its variables are replaced (`variables`), and it is merged into the earlier ones (`merge`).
+//! Each file is parsed (`yaml`), its variables are replaced (`variables`), and it is merged into the earlier ones (`load`).
 //! The result is then translated key by key. A refusal does not stop that, so one run reports all of them.
 
 mod command;
 mod dotenv;
 mod field;
 mod keys;
+mod load;
 mod merge;
 mod network;
 mod order;
@@ -27,7 +28,7 @@ use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
 pub use placement::{Placement, Site, Unplaced};
-pub use project::translate;
+pub use project::{listed_files, translate};
 
 /// The largest Compose file or file of variables.
 pub const FILE_BYTES_MAX: usize = 1 << 20;

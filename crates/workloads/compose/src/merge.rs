@@ -1,25 +1,15 @@
 //! Combines the documents of a project into one.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::field::scalar;
-use crate::variables::Variables;
 use crate::yaml::{OVERRIDE, RESET};
 
 /// Lists that a later file replaces. It adds to all others.
 const REPLACED: [&str; 3] = ["command", "entrypoint", "test"];
 
-/// Merges a document into those before it.
-pub(crate) fn add(merged: &mut Value, mut document: Value, variables: &Variables<'_>) {
-    apply_tags(&mut document, Some(merged));
-    variables.interpolate(&mut document, "");
-    let services = document.get_mut("services").and_then(Value::as_object_mut);
-    services.into_iter().flat_map(Map::values_mut).for_each(normalize);
-    merge(merged, document);
-}
-
 /// Removes the tags `!reset` and `!override`, and from `earlier` what they apply to.
-fn apply_tags(value: &mut Value, mut earlier: Option<&mut Value>) {
+pub(crate) fn apply_tags(value: &mut Value, mut earlier: Option<&mut Value>) {
     match value {
         Value::Object(entries) => entries.retain(|key, value| {
             let mut earlier = earlier.as_mut().and_then(|earlier| earlier.as_object_mut());
@@ -40,7 +30,7 @@ fn apply_tags(value: &mut Value, mut earlier: Option<&mut Value>) {
 }
 
 /// Gives the keys that have two forms the one that can be merged. What is malformed stays, and is refused later.
-fn normalize(service: &mut Value) {
+pub(crate) fn normalize(service: &mut Value) {
     let assignment = |text: String| match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), value.into()),
         None => (text, Value::Null),
@@ -65,7 +55,7 @@ fn to_mapping(list: Option<&mut Value>, entry: impl Fn(String) -> (String, Value
     }
 }
 
-fn merge(earlier: &mut Value, later: Value) {
+pub(crate) fn merge(earlier: &mut Value, later: Value) {
     match (earlier, later) {
         (Value::Object(earlier), Value::Object(later)) => {
             for (key, value) in later {

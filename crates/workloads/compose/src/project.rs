@@ -4,14 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use proffer_marathon::PathId;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::field::{Field, Notes, quote, scalar};
+use crate::load::{Loader, documents};
 use crate::order::{Graph, Services, Stage};
 use crate::service::Service;
 use crate::storage::resolve;
 use crate::variables::{Values, Variables};
-use crate::{Entry, Host, Input, Project, Refusals, Source, Step, dotenv, keys, merge, network, yaml};
+use crate::{Entry, Host, Input, Project, Refusals, Step, dotenv, keys, network};
 
 const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 const SERVICES_MAX: usize = 500;
@@ -88,14 +89,14 @@ pub fn translate(input: &Input, host: &dyn Host) -> Result<Project, Refusals> {
 fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
     let documents = Vec::from_iter(input.files.iter().flat_map(|file| documents(file, notes)));
     let mut variables = Variables::new(host, notes);
-    variables.defaults = defaults(input, &variables);
+    variables.defaults = dotenv::defaults(&input.directory, &input.env_files, &variables);
     if notes.has_refusals() {
         return None;
     }
     let name = name(input, &documents, &variables);
     variables.defaults.insert(NAME_VARIABLE.into(), name.clone());
-    let mut merged = json!({});
-    documents.into_iter().for_each(|document| merge::add(&mut merged, document, &variables));
+    let mut loader = Loader::new(&input.directory);
+    let merged = loader.load(documents, &input.directory, &variables, 0)?;
 
     let root = Field::root(&merged, notes);
     keys::PROJECT.check(&root);
@@ -120,7 +121,7 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
         port_users: BTreeMap::new(),
         project: Project { group, ..Project::default() },
     };
-    context.private = private_files(&merged).map(|path| context.path(path)).collect();
+    context.private = private_files(&merged).map(|path| context.path(path)).chain(loader.env_files).collect();
     let profiles = match variables.get("COMPOSE_PROFILES") {
         Some(listed) if input.profiles.is_empty() => {
             listed.split(',').map(|name| name.trim().into()).collect()
@@ -132,39 +133,16 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
     Some(context.project)
 }
 
-fn documents(file: &Source, notes: &Notes) -> Vec<Value> {
-    let Some(text) = dotenv::decode(file, notes) else { return Vec::new() };
-    let mut documents = yaml::documents(&text).unwrap_or_else(|error| {
-        notes.refuse(&format!("{}:{}", file.name, error.line), error.cause, error.remedy);
-        Vec::new()
-    });
-    documents.retain(|document| !document.is_null());
-    if !documents.iter().all(Value::is_object) {
-        let remedy = "start it with `services:`, and remove any Markdown code fence";
-        notes.refuse(&file.name, "is not a Compose file", remedy);
-    }
-    documents
-}
-
-/// The variables of `--env-file`, or else of `.env`.
-fn defaults(input: &Input, variables: &Variables<'_>) -> Values {
-    let mut values = Values::new();
-    input.env_files.iter().for_each(|file| dotenv::read(file, false, variables, &mut values));
-    if input.env_files.is_empty() {
-        match variables.host.open(&input.directory.join(".env")) {
-            Ok(Entry::File(bytes)) => {
-                dotenv::read(&Source { name: ".env".into(), bytes }, false, variables, &mut values)
-            }
-            // A directory of this name is a Python environment.
-            Ok(Entry::Missing | Entry::Directory(_)) => {}
-            Err(why) => variables.notes.refuse(
-                ".env",
-                format!("cannot be read: {why}"),
-                "name another with --env-file",
-            ),
-        }
-    }
-    values
+/// The files that `COMPOSE_FILE` lists, in the environment or in the project's variables. `input.files` is not used.
+pub fn listed_files(input: &Input, host: &dyn Host) -> Vec<PathBuf> {
+    // The translation reports what is wrong with the variables.
+    let notes = Notes::default();
+    let mut variables = Variables::new(host, &notes);
+    variables.defaults = dotenv::defaults(&input.directory, &input.env_files, &variables);
+    let separator = variables.get("COMPOSE_PATH_SEPARATOR").filter(|it| !it.is_empty());
+    let list = variables.get("COMPOSE_FILE").unwrap_or_default();
+    let names = list.split(separator.as_deref().unwrap_or(":")).filter(|it| !it.is_empty());
+    names.map(|name| input.directory.join(name)).collect()
 }
 
 fn name(input: &Input, documents: &[Value], variables: &Variables<'_>) -> String {

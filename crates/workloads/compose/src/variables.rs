@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use serde_json::Value;
 
@@ -18,16 +19,17 @@ pub(crate) type Values = BTreeMap<String, String>;
 type Failure = (String, &'static str);
 
 /// The client's environment, and then the project's `.env`.
+#[derive(Clone)]
 pub(crate) struct Variables<'a> {
     pub(crate) host: &'a dyn Host,
     pub(crate) notes: &'a Notes,
     pub(crate) defaults: Values,
-    bytes: Cell<usize>,
+    bytes: Rc<Cell<usize>>,
 }
 
 impl<'a> Variables<'a> {
     pub(crate) fn new(host: &'a dyn Host, notes: &'a Notes) -> Self {
-        Self { host, notes, defaults: Values::new(), bytes: Cell::new(0) }
+        Self { host, notes, defaults: Values::new(), bytes: Rc::default() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<String> {

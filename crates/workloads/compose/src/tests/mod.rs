@@ -1,4 +1,5 @@
 mod input;
+mod loading;
 mod mapping;
 mod placement;
 mod reading;

@@ -30,7 +30,7 @@ fn a_misspelled_key_a_cycle_and_an_undeclared_volume_are_refused_together() {
 #[test]
 fn each_unsupported_setting_of_a_service_has_its_path() {
     for (keys, path, part) in [
-        ("extends: {service: a}", "extends", "docker compose config"),
+        ("extends: {service: a}", "extends", "no service 'a'"),
         ("volumes_from: [a]", "volumes_from", "over the network"),
         ("network_mode: 'service:db'", "network_mode", "by name"),
         ("networks: {default: {ipv4_address: 10.0.0.2}}", "networks.default.ipv4_address", "by its name"),

@@ -15,6 +15,9 @@ use crate::render::text::clean;
 
 /// Most names that are read of one directory, which is more than can be copied.
 const NAMES_MAX: usize = 1_024;
+/// In Compose's order of preference.
+const STANDARD_NAMES: [&str; 4] =
+    ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// What the files hold.
 pub(in crate::cmd::service) enum Definition {
@@ -65,7 +68,10 @@ fn is_compose(path: &Path, bytes: &[u8]) -> bool {
     }
     let text = proffer_marathon::decode(bytes).unwrap_or_default();
     path.extension().is_some_and(|it| it.eq_ignore_ascii_case("yaml") || it.eq_ignore_ascii_case("yml"))
-        || text.trim_start_matches('\u{feff}').lines().any(|line| line.starts_with("services:"))
+        || text
+            .trim_start_matches('\u{feff}')
+            .lines()
+            .any(|line| line.starts_with("services:") || line.starts_with("include:"))
 }
 
 /// The file that Compose merges into one with a standard name.
@@ -78,23 +84,47 @@ fn override_of(path: &Path) -> Option<PathBuf> {
         .find(|it| it.is_file())
 }
 
+/// The first file, and those that override it.
+fn paths(args: &FileArgs, env_files: &[Source]) -> Result<(PathBuf, Vec<PathBuf>), Failure> {
+    let mut first = args.file.clone();
+    if first.is_dir() {
+        let input = Input { directory: first.clone(), env_files: env_files.to_vec(), ..Input::default() };
+        if let [first, rest @ ..] = &proffer_compose::listed_files(&input, &ThisMachine)[..] {
+            return Ok((first.clone(), [rest, &args.more].concat()));
+        }
+        first =
+            STANDARD_NAMES.iter().map(|name| first.join(name)).find(|it| it.is_file()).ok_or_else(|| {
+                Failure::new(
+                    Code::Usage,
+                    format!("the directory '{}' has no compose.yaml", clean(&first.to_string_lossy())),
+                )
+                .next("name a file, or - for standard input")
+            })?;
+    }
+    let automatic = override_of(&first).filter(|_| args.more.is_empty());
+    Ok((first, args.more.iter().cloned().chain(automatic).collect()))
+}
+
 /// Prints the warnings about a Compose project.
 pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failure> {
-    let first = source(&args.file)?;
-    if !is_compose(&args.file, &first.bytes) {
+    let env_files: Vec<_> = args.env_file.iter().map(|path| source(path)).collect::<Result<_, _>>()?;
+    let (file, more) = paths(args, &env_files)?;
+    let first = source(&file)?;
+    if file != args.file {
+        tell!("proffer: reading {}", first.name);
+    } else if !is_compose(&file, &first.bytes) {
         check_json(&first.name, &first.bytes)?;
         if args.project.is_some() || args.more.len() + args.profile.len() + args.env_file.len() > 0 {
             return Err(not_compose("several files, --project, --profile and --env-file"));
         }
         return Ok(Definition::Marathon(first.bytes));
     }
-    let automatic = override_of(&args.file).filter(|_| args.more.is_empty());
-    if let Some(path) = &automatic {
+    for path in more.iter().filter(|path| !args.more.contains(path)) {
         tell!("proffer: also reading {}", clean(&path.to_string_lossy()));
     }
-    let later = args.more.iter().chain(&automatic).map(|path| source(path));
+    let later = more.iter().map(|path| source(path));
     // A pipe, as in `<(…)`, has no directory of its own.
-    let beside = args.file.parent().filter(|_| args.file.is_file() && !args.file.starts_with("/dev"));
+    let beside = file.parent().filter(|_| file.is_file() && !file.starts_with("/dev"));
     let directory = Path::new(".").join(beside.unwrap_or_else(|| Path::new("."))).canonicalize();
     let input = Input {
         files: [Ok(first)].into_iter().chain(later).collect::<Result<_, _>>()?,
@@ -103,7 +133,7 @@ pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failu
         })?,
         project: args.project.clone(),
         profiles: args.profile.clone(),
-        env_files: args.env_file.iter().map(|path| source(path)).collect::<Result<_, _>>()?,
+        env_files,
     };
     let project = proffer_compose::translate(&input, &ThisMachine).map_err(|refusals| {
         let lines = String::from_iter(refusals.0.iter().map(|it| format!("\n  {}", clean(&it.to_string()))));
@@ -150,6 +180,25 @@ mod tests {
         ] {
             assert_eq!(is_compose(Path::new(name), text.as_bytes()), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn a_directory_stands_for_its_project() {
+        let dir = tempfile::tempdir().unwrap();
+        let args = FileArgs {
+            file: dir.path().into(),
+            more: vec![],
+            project: None,
+            profile: vec![],
+            env_file: vec![],
+        };
+        let write =
+            |name, text| std::fs::write(dir.path().join(name), text).map(|()| dir.path().join(name)).unwrap();
+        assert!(paths(&args, &[]).is_err());
+        let (first, second) = (write("compose.yml", ""), write("compose.override.yml", ""));
+        assert_eq!(paths(&args, &[]).ok(), Some((first.clone(), vec![second])));
+        write(".env", "COMPOSE_FILE=compose.yml");
+        assert_eq!(paths(&args, &[]).ok(), Some((first, vec![])));
     }
 
     #[test]
