@@ -12,6 +12,8 @@ pub(crate) type Services<'a> = BTreeMap<&'a str, Field<'a>>;
 #[derive(Default)]
 pub(crate) struct Graph<'a> {
     pub(crate) needs: BTreeMap<&'a str, BTreeSet<&'a str>>,
+    /// The services, each with a dependency whose health check it waits for.
+    pub(crate) awaits_health: BTreeSet<(&'a str, &'a str)>,
     /// The services whose completion another one waits for.
     pub(crate) jobs: BTreeSet<&'a str>,
 }
@@ -58,7 +60,7 @@ impl<'a> Graph<'a> {
                 let condition = field.get("condition");
                 match condition.text().as_deref() {
                     None | Some("service_started") => {}
-                    Some("service_healthy") if has_health_check(other) => {}
+                    Some("service_healthy") if has_health_check(other) => drop(graph.awaits_health.insert((name, target))),
                     Some("service_healthy") => condition.warn(format!(
                         "waits only until {} runs: it has no healthcheck, and an image's HEALTHCHECK is not run",
                         short(target)

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use proffer_marathon::PathId;
 use serde_json::Value;
 
+use crate::command::has_health_check;
 use crate::field::{Field, Notes, quote, scalar};
 use crate::load::{Loader, documents};
 use crate::order::{Graph, Services, Stage};
@@ -230,6 +231,10 @@ fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
             field: &services[name],
             id,
             aliases: aliases.filter(|alias| *alias != id.name() || graph.jobs.contains(name)).collect(),
+            after_start: (apps.clone())
+                .filter(|it| has_health_check(&services[*it]) && !graph.awaits_health.contains(&(name, it)))
+                .map(|name| ids[name].as_str())
+                .collect(),
             dependencies: apps.map(|name| &ids[name]).collect(),
         }
     };

@@ -25,6 +25,8 @@ pub(crate) struct Service<'a> {
     pub(crate) aliases: Vec<&'a str>,
     /// The apps that it depends on.
     pub(crate) dependencies: Vec<&'a PathId>,
+    /// Those of them whose health checks it does not wait for.
+    pub(crate) after_start: Vec<&'a str>,
 }
 
 /// What apps and jobs have in common.
@@ -43,6 +45,9 @@ impl Service<'_> {
             self.task(context, false, instances.is_some_and(|count| count <= 1));
         if instances.is_none() {
             labels.insert(labels::PER_AGENT.into(), "true".into());
+        }
+        if !self.after_start.is_empty() {
+            labels.insert(labels::AFTER_START.into(), self.after_start.join(","));
         }
         if !matches!(self.restart().as_str(), "always" | "unless-stopped") {
             field

@@ -7,6 +7,7 @@ use proffer_types::agent::Contact;
 
 use crate::desired::Delay;
 use crate::instance::Fitness;
+use crate::order::is_blocked;
 use crate::pinned::Pin;
 use crate::resident::Residents;
 use crate::rolling::{Bounds, Counts, step};
@@ -161,8 +162,7 @@ pub(crate) fn assess_with<'a>(
     let change = desired.unfinished(id);
     let mode = match change {
         Some((deployment, _)) if deployment.paused => Mode::Paused,
-        Some((deployment, change)) if change.stage > deployment.reached => Mode::Blocked,
-        Some((_, change)) if blockers(desired, change).next().is_some() => Mode::Blocked,
+        Some((deployment, change)) if is_blocked(desired, deployment, change) => Mode::Blocked,
         Some((_, change)) if change.canaries > 0 => Mode::Canary(change.canaries),
         None if desired.is_held(id) => Mode::Held,
         _ => Mode::Active,
@@ -193,11 +193,6 @@ pub(crate) fn assess_with<'a>(
     }
     it.follow_directories(sharing);
     it
-}
-
-/// The dependencies in other deployments that a change still waits for. Depths only decrease, so waits have no cycle.
-pub(crate) fn blockers<'a>(desired: &'a Desired, change: &'a Change) -> impl Iterator<Item = &'a PathId> {
-    change.after.iter().filter(|id| desired.unfinished(id).is_some_and(|(_, it)| it.depth < change.depth))
 }
 
 impl<'a> Assessment<'a> {

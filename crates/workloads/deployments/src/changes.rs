@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use proffer_marathon::{GroupSettings, Invalid, PathId, Service, Spec, Tree, team_of};
 
-use crate::assess::{assess, blockers};
+use crate::assess::assess;
 use crate::deployment::changed_groups;
 use crate::ids::{scramble, uuid_text, with_version};
+use crate::order::is_blocked;
 use crate::{Action, Actual, Change, Deployment, Desired, InstanceId, Step};
 
 /// How many deployments of one team can run at once. Removals and rollbacks are always possible.
@@ -237,9 +238,8 @@ impl Desired {
     }
 
     fn hold(&mut self, id: &PathId, reason: &str) {
-        let before_turn = self.unfinished(id).is_some_and(|(deployment, change)| {
-            change.stage > deployment.reached || blockers(self, change).next().is_some()
-        });
+        let before_turn =
+            self.unfinished(id).is_some_and(|(deployment, change)| is_blocked(self, deployment, change));
         self.change_facts(id, |facts| {
             (facts.held, facts.before_turn) = (Some(reason.to_owned()), before_turn)
         });
@@ -372,6 +372,7 @@ impl Desired {
             change.after.extend(self.tree.dependencies_of(id).intersection(taken).cloned());
             change.after.sort();
             change.after.dedup();
+            change.early = false;
         }
         if !rest.changes.is_empty() {
             rest.order();
@@ -433,6 +434,7 @@ impl Desired {
                 depth,
                 stage: 0,
                 after,
+                early: false,
                 canaries: if gated { canaries.min(service.spec.instances()) } else { 0 },
             };
             changes.insert(id.clone(), change);

@@ -52,6 +52,9 @@ pub struct Change {
     /// Dependencies that other deployments are still changing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) after: Vec<PathId>,
+    /// It has begun before its stage, because its own dependencies were met.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) early: bool,
     /// How many new instances start before promotion; 0 if it needs none, or has been promoted.
     pub(crate) canaries: u32,
 }

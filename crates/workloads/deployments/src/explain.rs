@@ -3,9 +3,10 @@
 use proffer_marathon::status::{Cause, Explanation};
 use proffer_marathon::{PathId, Spec, Version};
 
-use crate::assess::{Assessment, Member, Mode, assess, blockers, min_healthy_ms};
+use crate::assess::{Assessment, Member, Mode, assess, min_healthy_ms};
 use crate::changes::some_of;
 use crate::instance::Fitness;
+use crate::order::blockers;
 use crate::resident::Vacancy;
 use crate::shortfall::{ever_fits, lower_floor, survey};
 use crate::{Action, Actual, AgentId, Desired, Route, Want};
@@ -139,6 +140,12 @@ impl<'a> Explainer<'a> {
                 let late = stage.filter(|id| !assess(self.desired, self.actual, id, self.now).is_at_target());
                 let mut first: Vec<&PathId> = blockers(self.desired, change).chain(late).collect();
                 first.retain(|id| self.desired.unfinished(id).is_some_and(|(_, it)| it.role == change.role));
+                if let Some(spec) =
+                    service.target.map(|it| &it.spec).filter(|it| it.settings().project.is_some())
+                    && first.iter().any(|id| spec.dependencies().contains(id))
+                {
+                    first.retain(|id| spec.dependencies().contains(id));
+                }
                 first.sort();
                 first.dedup();
                 let stopping =

@@ -16,6 +16,7 @@ mod display;
 mod explain;
 mod ids;
 mod instance;
+mod order;
 mod per_agent;
 mod pinned;
 mod place;

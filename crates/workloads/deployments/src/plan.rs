@@ -11,6 +11,7 @@ use crate::assess::{Assessment, Mode, assess_with, deadline_ms};
 use crate::desired::Mark;
 use crate::directories::Released;
 use crate::explain::duration;
+use crate::order::Dependencies;
 use crate::resident::Vacancy;
 use crate::sharing::{Affinity, Sharing};
 use crate::{Actual, AgentId, Chore, Desired, InstanceId, Owner, PUBLIC_ROLE, Route, State, Stop, TaskId};
@@ -115,11 +116,14 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
         .for_each(|(owner, agent)| idle.entry(&owner.service).or_default().push((owner, *agent)));
     let others = actual.services().chain(desired.facts.keys()).chain(idle.keys().copied());
     let removed: BTreeSet<&PathId> = others.filter(|id| desired.tree.get(id).is_none()).collect();
+    let mut dependencies = Dependencies::default();
     for id in desired.tree.services().keys().chain(removed) {
         let service = assess_with(&planner.plan.sharing, desired, actual, id, now);
         planner.storage(&service, idle.get(id).map_or(&[], Vec::as_slice));
+        dependencies.add(&service);
         planner.service(service);
     }
+    dependencies.unblock(desired, &mut planner.next);
     planner.deployments();
     planner.forget_versions();
     let Planner { next, mut plan, .. } = planner;

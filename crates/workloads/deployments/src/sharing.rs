@@ -171,7 +171,9 @@ fn waits(services: &[&Service], desired: &Desired, actual: &Actual) -> BTreeMap<
     for id in BTreeSet::from_iter(desired.earlier.keys().map(|(id, _)| id)) {
         let (target, change) = (desired.tree.get(id), desired.unfinished(id));
         // Its turn may come only after the new writer has started.
-        if target.is_some() && change.is_some_and(|(deployment, it)| it.stage > deployment.reached) {
+        if target.is_some()
+            && change.is_some_and(|(deployment, it)| it.stage > deployment.reached && !it.early)
+        {
             continue;
         }
         let will_stop = target.is_none() && change.is_none_or(|(deployment, _)| !deployment.paused);

@@ -208,3 +208,12 @@ fn the_extension_is_merged_last_and_checked() {
     web("x-proffer: {constraints: [[hostname, LIKE]]}")
         .assert_refused(&[("services.web", "LIKE needs a value")]);
 }
+
+#[test]
+fn only_service_healthy_waits_for_a_check() {
+    let app =
+        web("depends_on: {a: {condition: service_started}, b: {condition: service_healthy}}, links: [c]")
+            .then("services: {a: &a {image: i, healthcheck: {test: t}}, b: *a, c: *a}")
+            .app("web");
+    assert_eq!(app["labels"]["PROFFER_AFTER_START"], "/shop/a,/shop/c");
+}

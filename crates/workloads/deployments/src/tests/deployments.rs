@@ -90,6 +90,31 @@ fn a_new_service_waits_for_a_dependency_in_another_deployment() {
 }
 
 #[test]
+fn a_compose_service_waits_only_for_its_own_dependencies() {
+    let member = |name: &str, needs: &[&str], after_start: &str| {
+        let labels = json!({"com.docker.compose.project": "shop", "PROFFER_AFTER_START": after_start});
+        app(&format!("/{name}"), name, 1, json!({"dependencies": needs, "labels": labels}))
+    };
+    let mut cluster = Cluster::new(2, 20);
+    cluster.deploy(member("old", &["/sick"], ""));
+    cluster.put([
+        member("sick", &[], ""),
+        member("db", &[], ""),
+        member("api", &["/db"], ""),
+        member("web", &["/api", "/sick"], "/sick"),
+        member("strict", &["/sick"], ""),
+        member("indirect", &["/old"], ""),
+    ]);
+    assert_eq!(cluster.census(), "db=1 old=1 sick=1");
+    assert_eq!(cluster.why("/api").message, "Waiting for /db, which must be deployed first.");
+    cluster.settle();
+    assert_eq!(cluster.census(), "api=1 db=1 old=1 sick=1 web=1");
+    cluster.fail_over();
+    cluster.deploy(app("/sick", "well", 1, json!({})));
+    assert!(cluster.census() == "api=1 db=1 indirect=1 old=1 strict=1 web=1 well=1" && cluster.is_idle());
+}
+
+#[test]
 fn explanations_do_not_name_services_of_other_roles() {
     let mut cluster = Cluster::new(2, 20);
     let ads = json!({"role": "ads", "labels": {"PROFFER_PROGRESS_DEADLINE": "1m"}});

@@ -30,6 +30,8 @@ fn random_app(cluster: &mut Cluster, index: usize, cmd: &str) -> Spec {
         ("PROFFER_AUTO_REVERT", "true"),
         ("PROFFER_PROGRESS_DEADLINE", "20s"),
         ("PROFFER_MIN_HEALTHY", "2s"),
+        ("com.docker.compose.project", "shop"),
+        ("PROFFER_AFTER_START", SERVICES[0]),
     ];
     more["labels"] = Value::from_iter(labels.into_iter().filter(|_| cluster.below(5) == 0));
     let optional = [

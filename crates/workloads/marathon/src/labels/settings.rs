@@ -23,6 +23,8 @@ pub struct Settings {
     pub stable_address: bool,
     /// How long an instance keeps running after its names were withdrawn.
     pub shutdown_delay_ms: Option<u64>,
+    /// The ids of the dependencies whose checks it does not wait for.
+    pub after_start: Vec<String>,
     pub(crate) pinned: Option<bool>,
     pub(crate) sizing: Sizing,
     pub(crate) deploy: DeployPolicy,
@@ -38,6 +40,7 @@ impl Settings {
         let settings = Self {
             copied_dirs: dirs.unwrap_or_default(),
             aliases: labels.get(key::ALIASES).map(names),
+            after_start: labels.get(key::AFTER_START).map(names).unwrap_or_default(),
             plain_env: labels.get(key::PLAIN_ENV).is_some_and(|text| text.eq_ignore_ascii_case("true")),
             project: labels.get(key::PROJECT).cloned(),
             stable_address: reader

@@ -78,6 +78,8 @@ table! {
     STABLE_ADDRESS = "PROFFER_STABLE_ADDRESS": Services, Restarts, Viewers, AsLabel;
     /// How long an instance keeps running after its names were withdrawn.
     SHUTDOWN_DELAY = "PROFFER_SHUTDOWN_DELAY": Services, Restarts, Viewers, AsLabel;
+    /// In a Compose project: the dependencies that only have to run, as ids separated by commas.
+    AFTER_START = "PROFFER_AFTER_START": Services, KeepsRunning, Viewers, AsLabel;
     /// The autoscaler's bounds and targets.
     AUTOSCALE = "PROFFER_AUTOSCALE": Services, KeepsRunning, Viewers, AsLabel;
     /// How long a deployment may make no progress.

@@ -1,0 +1,83 @@
+//! When a service's change may begin. Marathon's services wait for their stage, and those of a Compose project only for their
+//! own dependencies.
+
+use std::collections::BTreeSet;
+
+use proffer_marathon::{PathId, Spec};
+
+use crate::assess::{Assessment, Mode};
+use crate::{Action, Change, Deployment, Desired, State};
+
+/// The dependencies in other deployments that a change still waits for. Depths only decrease, so waits have no cycle.
+pub(crate) fn blockers<'a>(desired: &'a Desired, change: &'a Change) -> impl Iterator<Item = &'a PathId> {
+    change.after.iter().filter(|id| desired.unfinished(id).is_some_and(|(_, it)| it.depth < change.depth))
+}
+
+pub(crate) fn is_blocked(desired: &Desired, deployment: &Deployment, change: &Change) -> bool {
+    !change.early && (change.stage > deployment.reached || blockers(desired, change).next().is_some())
+}
+
+/// How far the services with an unfinished change are.
+#[derive(Default)]
+pub(crate) struct Dependencies<'a> {
+    started: BTreeSet<&'a PathId>,
+    at_target: BTreeSet<&'a PathId>,
+    waiting: Vec<(&'a Spec, &'a Deployment, &'a Change)>,
+}
+
+impl<'a> Dependencies<'a> {
+    pub(crate) fn add(&mut self, service: &Assessment<'a>) {
+        let (Some((deployment, change)), Some(target)) = (service.change, service.target) else { return };
+        if service.mode == Mode::Active {
+            let running =
+                service.count(|it| it.current && it.is_active() && it.instance.state() == State::Running);
+            self.started.extend((running >= service.size()).then_some(service.id));
+            self.at_target.extend(service.is_at_target().then_some(service.id));
+        } else if service.mode == Mode::Blocked && target.spec.settings().project.is_some() {
+            self.waiting.push((&target.spec, deployment, change));
+        }
+    }
+
+    /// Stores which changes begin early, so that a dependency's later failure does not stop them.
+    pub(crate) fn unblock(&self, desired: &Desired, next: &mut Desired) {
+        for (spec, deployment, change) in &self.waiting {
+            if self.are_met(desired, spec) && !needs_stage(spec, deployment, change) {
+                let stored = next.deployment_mut(&deployment.id).and_then(|it| it.changes.get_mut(spec.id()));
+                stored.into_iter().for_each(|change| change.early = true);
+            }
+        }
+    }
+
+    /// Looks through dependencies that do not change to their own ones.
+    fn are_met(&self, desired: &Desired, spec: &Spec) -> bool {
+        let (mut pending, mut seen) = (vec![spec], BTreeSet::new());
+        while let Some(spec) = pending.pop() {
+            for id in desired.tree.dependencies_of(spec.id()) {
+                let skips_checks = spec.settings().after_start.iter().any(|it| it == id.as_str());
+                let met = if skips_checks { &self.started } else { &self.at_target };
+                if desired.unfinished(&id).is_none() {
+                    pending
+                        .extend(desired.tree.get(&id).map(|it| &it.spec).filter(|it| seen.insert(it.id())));
+                } else if !met.contains(&id) {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+}
+
+/// Canaries are promoted by stage, removals come first, and a host directory's former writer may have yet to begin its change.
+fn needs_stage(spec: &Spec, deployment: &Deployment, change: &Change) -> bool {
+    let writes = spec.written_directories().next().is_some();
+    let mut earlier =
+        deployment.changes.values().filter(|it| (deployment.reached..=change.stage).contains(&it.stage));
+    change.canaries > 0
+        || earlier.any(|it| match it.action {
+            Action::Stop => true,
+            Action::Start => false,
+            Action::Scale | Action::Restart => {
+                writes && it.stage > deployment.reached && !it.early && !std::ptr::eq(it, change)
+            }
+        })
+}
