@@ -30,7 +30,7 @@ pub(crate) const SERVICE: Keys = Keys {
     known: "image build pull_policy command entrypoint environment env_file deploy scale cpus mem_limit mem_reservation \
             ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
             depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
-            stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends",
+            stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends security_opt",
     ignored: &[
         ("logging", "the agent keeps the output for `proffer service logs`"),
         ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
@@ -38,7 +38,6 @@ pub(crate) const SERVICE: Keys = Keys {
     ],
     refused: &[
         ("device_cgroup_rules", "remove it, and list the devices under devices"),
-        ("security_opt", "remove it, or choose a seccomp profile in x-proffer.container.linuxInfo"),
         ("volumes_from", "give the data to one service, and let the others reach it over the network"),
         ("ipc", "remove it, or define the containers as a pod in Marathon's JSON"),
         ("sysctls", "remove it, or change the setting on the agents"),
@@ -66,13 +65,22 @@ pub(crate) const SERVICE: Keys = Keys {
 };
 
 pub(crate) const DEPLOY: Keys = Keys {
-    known: "mode replicas resources labels",
-    ignored: &[("restart_policy", "a service is always restarted, and a job follows restart")],
-    refused: &[
-        ("placement", "use x-proffer.constraints"),
-        ("update_config rollback_config", "use x-proffer.upgradeStrategy"),
-        ("endpoint_mode", REMOVE),
+    known: "mode replicas resources labels placement update_config",
+    ignored: &[
+        ("restart_policy", "a service is always restarted, and a job follows restart"),
+        ("rollback_config", "a rollback proceeds as an update does"),
     ],
+    refused: &[("endpoint_mode", REMOVE)],
+};
+pub(crate) const PLACEMENT: Keys = Keys {
+    known: "constraints max_replicas_per_node",
+    ignored: &[("preferences", "instances are spread over zones, and then over agents")],
+    refused: &[],
+};
+pub(crate) const UPDATE: Keys = Keys {
+    known: "parallelism delay monitor order failure_action",
+    ignored: &[("max_failure_ratio", "an update waits for an instance that fails")],
+    refused: &[],
 };
 
 pub(crate) const INCLUDE: Keys = only("path project_directory env_file");

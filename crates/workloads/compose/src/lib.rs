@@ -16,6 +16,7 @@ mod project;
 mod resources;
 mod service;
 mod storage;
+mod swarm;
 #[cfg(test)]
 mod tests;
 mod variables;

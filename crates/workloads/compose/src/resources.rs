@@ -182,6 +182,21 @@ impl Parameters {
         for item in service.get("cap_drop").items() {
             self.add(&item, "cap-drop", item.text().unwrap_or_default());
         }
+        for item in service.get("security_opt").items() {
+            // Every container has no_new_privs, and none has an SELinux label or an AppArmor profile.
+            let is_met = |text: &str| {
+                matches!(
+                    text,
+                    "no-new-privileges" | "no-new-privileges:true" | "label:disable" | "apparmor:unconfined"
+                )
+            };
+            if !is_met(&item.text().unwrap_or_default().replace('=', ":")) {
+                item.refuse(
+                    "is not supported",
+                    "remove it, or choose a seccomp profile in x-proffer.container.linuxInfo",
+                );
+            }
+        }
         let pid = service.get("pid");
         match pid.text().as_deref() {
             None | Some("") => {}

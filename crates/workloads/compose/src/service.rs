@@ -13,7 +13,7 @@ use crate::project::Context;
 use crate::resources::{self, Parameters};
 use crate::storage::Storage;
 use crate::variables::Values;
-use crate::{Entry, Published, Source, command, dotenv, job_id, keys};
+use crate::{Entry, Published, Source, command, dotenv, job_id, keys, swarm};
 
 const STOP_SECONDS: u64 = 10;
 
@@ -71,6 +71,21 @@ impl Service<'_> {
         let mappings = ports
             .iter()
             .map(|(inside, edge)| json!({"containerPort": inside, "hostPort": 0, "servicePort": edge}));
+        let deploy = field.get("deploy");
+        let constraints = swarm::constraints(&deploy, false);
+        let strategy = swarm::update(&deploy, instances.unwrap_or(1), &mut labels);
+        // Two versions must not write to the same files.
+        let has_data = volumes.iter().any(|it| {
+            it["persistent"].is_object()
+                || (it["mode"] == "RW" && it["hostPath"].as_str().is_some_and(|path| path.starts_with('/')))
+        });
+        let is_fixed = has_data || instances.is_none();
+        if is_fixed && deploy.value["update_config"]["order"] == "start-first" {
+            deploy
+                .get("update_config")
+                .get("order")
+                .warn("is ignored: a global service, or one with writable storage, stops first");
+        }
         // Only the Mesos containerizer runs an init process.
         let kind = if field.get("init").flag() == Some(true) { "MESOS" } else { "DOCKER" };
         let own = json!({
@@ -80,6 +95,7 @@ impl Service<'_> {
                 "type": kind, "docker": docker, "volumes": volumes,
                 "portMappings": (!is_on_host).then(|| Value::from_iter(mappings)),
             },
+            "constraints": Some(constraints).filter(|it| !it.is_empty()), "upgradeStrategy": strategy.filter(|_| !is_fixed),
             "portDefinitions": is_on_host.then(|| json!([])),
         });
         overlay(&mut app, &own);
@@ -101,6 +117,11 @@ impl Service<'_> {
         }
         let policy = if restart == "no" { "NEVER" } else { "ON_FAILURE" };
         overlay(&mut run, &json!({"docker": docker, "volumes": volumes, "restart": {"policy": policy}}));
+        let constraints = swarm::constraints(&field.get("deploy"), true);
+        if !constraints.is_empty() {
+            let long = |[attribute, operator, value]: [String; 3]| json!({"attribute": attribute, "operator": operator, "value": value});
+            run["placement"]["constraints"] = constraints.into_iter().map(long).collect();
+        }
         let job = json!({"id": job_id(self.id), "labels": labels, "run": run});
         self.finish(context, job, "/run", |job| Ok(parse_job(job, None, &Zones::none())?.warnings))
     }

@@ -217,3 +217,49 @@ fn only_service_healthy_waits_for_a_check() {
             .app("web");
     assert_eq!(app["labels"]["PROFFER_AFTER_START"], "/shop/a,/shop/c");
 }
+
+#[test]
+fn swarms_placement_becomes_constraints() {
+    let machine = web("deploy: {placement: {max_replicas_per_node: 2, constraints: \
+        [node.hostname != a.b, node.labels.disk==SSD, node.platform.os == linux, node.role == manager]}}");
+    assert_eq!(
+        machine.app("web")["constraints"],
+        json!([
+            ["hostname", "UNLIKE", r"(?i)a\.b"],
+            ["disk", "LIKE", "(?i)SSD"],
+            ["hostname", "MAX_PER", "2"]
+        ])
+    );
+    let project = machine
+        .then("services: {b: {image: i, depends_on: {web: {condition: service_completed_successfully}}}}")
+        .project();
+    assert_eq!(project.jobs().next().unwrap()["run"]["placement"]["constraints"][1]["attribute"], "disk");
+}
+
+#[test]
+fn an_update_replaces_as_many_instances_at_once_as_in_swarm() {
+    for (replicas, config, least, over) in [
+        (3, "delay: 1s", 2, 0),
+        (7, "parallelism: 2, order: start-first", 7, 2),
+        (3, "parallelism: 0", 0, 0),
+        (1, "parallelism: 2", 0, 0),
+    ] {
+        let app = web(&format!("deploy: {{replicas: {replicas}, update_config: {{{config}}}}}")).app("web");
+        let parsed = proffer_marathon::parse_app(&app, &proffer_marathon::PathId::root()).unwrap().0;
+        let strategy = proffer_marathon::Spec::from(parsed).upgrade_strategy();
+        let bounds = (
+            strategy.minimum_health_capacity.mul_ceil(replicas),
+            strategy.maximum_over_capacity.mul_floor(replicas),
+        );
+        assert_eq!(bounds, (least, over), "{config}");
+    }
+    let app = web("volumes: ['/srv/a:/a'], deploy: {update_config: {order: start-first, delay: 1m, failure_action: rollback}}").app("web");
+    assert_eq!(
+        json!([
+            app["upgradeStrategy"],
+            app["labels"]["PROFFER_MIN_HEALTHY"],
+            app["labels"]["PROFFER_AUTO_REVERT"]
+        ]),
+        json!([null, "60s", "true"])
+    );
+}
