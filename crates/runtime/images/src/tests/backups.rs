@@ -158,5 +158,5 @@ fn a_manifest_refuses_acls() {
         result => result.unwrap(),
     }
     let error = crate::manifest(File::open(dir.path()).unwrap().into(), Vec::new()).unwrap_err();
-    assert!(error.source.to_string().contains("setfacl"), "{error}");
+    assert!(error.to_string().contains("setfacl"), "{error}");
 }
