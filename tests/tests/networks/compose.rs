@@ -76,5 +76,22 @@ async fn each_compose_project_reaches_its_own_database_by_name() {
         });
         assert_eq!(page.await.trim_end(), project);
     }
+    let run = async |line: &str| good(cli(&services.cluster, line).await);
+    assert_eq!(run("service logs shop --stream stdout").await, "[web] shop\n");
+
+    let job = |id: &str, labels| {
+        let task = serde_json::json!({"cmd": "true", "cpus": 0.1, "mem": 32, "networks": [{"mode": "container", "name": &id[..4]}]});
+        serde_json::json!({"id": id, "labels": labels, "run": task})
+    };
+    for (id, label) in [("shop.migrate", "com.docker.compose.project"), ("blog.backup", "other")] {
+        let definition = job(id, serde_json::json!({label: &id[..4]}));
+        services.api.ok("PUT", &format!("/proffer/v1/jobs/{id}?role={}", &id[..4]), definition).await;
+    }
+    assert!(run("service remove --recursive shop").await.contains("job shop.migrate removed"));
+    let kept = cli(&services.cluster, "service remove --recursive blog --wait").await;
+    assert!(kept.stderr.contains("the job blog.backup uses it"), "{kept:?}");
+    let networks = run("network list").await;
+    assert!(networks.contains("blog") && !networks.contains("shop"), "{networks}");
+    assert_eq!(run("job list -q").await, "blog.backup\n");
     ran_on();
 }

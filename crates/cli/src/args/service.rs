@@ -85,7 +85,7 @@ pub(crate) enum ServiceVerb {
     Remove(RemoveArgs),
     /// List the stored versions of a service, newest first.
     Versions(ServiceId),
-    /// Print the output of a service's tasks, or of its last failed task if none runs.
+    /// Print the output of a service's tasks, or of its last failed task if none runs. A group stands for all its services.
     Logs(ServiceLogsArgs),
     /// Run a command in an instance of a service.
     #[command(after_help = "Examples:\n  proffer service exec -it shop/api -- sh\n  \
@@ -242,7 +242,7 @@ pub(crate) struct ShowArgs {
 pub(crate) struct RemoveArgs {
     #[command(flatten)]
     pub(crate) id: ServiceId,
-    /// Remove a group with all services in it.
+    /// Remove a group with all services in it. A Compose project's jobs and network are removed too.
     #[arg(short, long)]
     pub(crate) recursive: bool,
     #[command(flatten)]

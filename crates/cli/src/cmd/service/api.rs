@@ -84,6 +84,15 @@ pub(crate) async fn services(cluster: &Cluster) -> Result<Vec<Service>, Failure>
     items(call(cluster, request("GET", "services")).await?, "services")
 }
 
+/// The apps and pods in a group, at any depth.
+pub(super) async fn members(cluster: &Cluster, group: &PathId) -> Result<Vec<PathId>, Failure> {
+    let all = services(cluster).await?.into_iter().filter(|it| it.kind != "package");
+    Ok(all
+        .filter_map(|it| it.id.parse::<PathId>().ok())
+        .filter(|id| id.ancestors().any(|it| it == *group))
+        .collect())
+}
+
 /// The deployments in progress that the caller may see.
 pub(crate) async fn deployments(cluster: &Cluster) -> Result<Vec<Deployment>, Failure> {
     items(call(cluster, request("GET", "deployments")).await?, "deployments")

@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proffer_client::rows::TaskFilter;
 use proffer_client::{LogReader, LogRequest, LogStream};
-use proffer_marathon::InstanceName;
 use proffer_marathon::status::ServiceDetail;
+use proffer_marathon::{InstanceName, PathId};
 use proffer_packages::plan::TaskName;
 use proffer_types::{FrameworkId, TaskId, TaskState};
 
@@ -24,19 +24,86 @@ use crate::render::text::{clean, now_ms};
 
 /// Most tasks that are read at once.
 const TASKS_MAX: usize = 50;
+/// Most services of a group that are followed.
+const FOLLOWED_MAX: usize = 100;
 /// How often `--follow` looks for new tasks.
 const POLL: Duration = Duration::from_secs(1);
 
 pub(super) async fn logs(cluster: &Cluster, args: ServiceLogsArgs) -> Result<(), Failure> {
-    let detail: ServiceDetail = super::get(cluster, &args.id.service, "").await?;
+    let id = &args.id.service;
+    let detail = match super::get(cluster, id, "").await {
+        Err(failure) if failure.code == Code::NotFound && !api::members(cluster, id).await?.is_empty() => {
+            None
+        }
+        other => Some(other?),
+    };
     let (printer, done) = Printer::start();
+    let read = Box::pin(async {
+        match detail {
+            Some(detail) => read_all(cluster, &args, id, detail, &printer).await,
+            None => read_group(cluster, &args, &printer).await,
+        }
+    });
     let result = tokio::select! {
-        result = read_all(cluster, &args, detail, &printer) => result,
+        result = read => result,
         () = printer.closed() => Ok(()),
     };
     drop(printer);
     done.wait().await?;
     result
+}
+
+/// Reads the services of a group. `--follow` also reads those that are added, until the group is empty.
+async fn read_group(cluster: &Cluster, args: &ServiceLogsArgs, printer: &Printer) -> Result<(), Failure> {
+    let group = &args.id.service;
+    let read =
+        async |id: &PathId| read_all(cluster, args, id, super::get(cluster, id, "").await?, printer).await;
+    let mut members = api::members(cluster, group).await?;
+    if !args.follow {
+        let mut failures = Vec::new();
+        for id in &members {
+            failures.extend(read(id).await.err());
+        }
+        // With `--previous`, most services have nothing to show.
+        if failures.len() < members.len() {
+            failures.retain(|failure| failure.code != Code::NotFound);
+        }
+        let last = failures.pop();
+        failures.into_iter().map(Err).for_each(notify);
+        return last.map_or(Ok(()), Err);
+    }
+    let (mut seen, mut readers) = (BTreeSet::new(), FuturesUnordered::new());
+    while !members.is_empty() || !readers.is_empty() {
+        if members.len() > FOLLOWED_MAX {
+            return Err(Failure::new(
+                Code::Usage,
+                format!("cannot follow more than {FOLLOWED_MAX} services"),
+            )
+            .next("name a smaller group, or leave out --follow"));
+        }
+        for id in members.iter().filter(|id| seen.insert(PathId::clone(id))).cloned() {
+            readers.push(async move { (read(&id).await, id) });
+        }
+        let mut poll = Box::pin(async {
+            tokio::time::sleep(POLL).await;
+            api::members(cluster, group).await
+        });
+        let polled = loop {
+            tokio::select! {
+                polled = &mut poll => break polled,
+                Some((result, id)) = readers.next() => match result {
+                    // The service was removed, and may be added again.
+                    Ok(()) => drop(seen.remove(&id)),
+                    failed => notify(failed),
+                },
+            }
+        };
+        match polled {
+            Err(failure) if failure.code == Code::Unavailable => {}
+            other => members = other?,
+        }
+    }
+    Ok(())
 }
 
 /// The tasks that have output: those that have started, or else the last one that failed.
@@ -100,8 +167,11 @@ async fn first_tasks(
         // The masters keep only the most recent tasks of all services together.
         let last =
             ids.last().or_else(|| Some(&detail.last_failure.as_ref()?.task)).cloned().ok_or_else(|| {
-                Failure::new(Code::NotFound, format!("no instance of {} has ended recently", args.id.service))
-                    .next("leave out --previous to see those that run")
+                Failure::new(
+                    Code::NotFound,
+                    format!("no instance of {} has ended recently", clean(&detail.service.id)),
+                )
+                .next("leave out --previous to see those that run")
             })?;
         let instance = |id: &str| InstanceName::of(id).map(|name| name.uuid);
         ids.retain(|id| *id != last && instance(id).is_some() && instance(id) == instance(&last));
@@ -126,10 +196,10 @@ async fn first_tasks(
 async fn read_all(
     cluster: &Cluster,
     args: &ServiceLogsArgs,
+    id: &PathId,
     detail: ServiceDetail,
     printer: &Printer,
 ) -> Result<(), Failure> {
-    let id = &args.id.service;
     let framework = framework(&detail)?;
     let mut new = first_tasks(cluster, args, &detail).await?;
     let unreachable = unreachable(&detail).filter(|_| !args.previous);
@@ -151,8 +221,11 @@ async fn read_all(
         }
     }
     let labelled = new.len() > 1 || detail.service.instances > 1 || detail.service.kind == "pod";
+    let member =
+        id.as_str().strip_prefix(args.id.service.as_str()).unwrap_or_default().trim_start_matches('/');
     let read = |task: String, last: Option<usize>| {
-        read_task(cluster, args, framework, task, labelled, last, printer)
+        let name = format!("{member} {}", if labelled { short(&task) } else { String::new() });
+        read_task(cluster, args, framework, task, clean(name.trim()), last, printer)
     };
     if !args.follow {
         let mut result = Ok(());
@@ -205,11 +278,11 @@ async fn read_task(
     args: &ServiceLogsArgs,
     framework: FrameworkId,
     task: String,
-    labelled: bool,
+    name: String,
     last: Option<usize>,
     printer: &Printer,
 ) -> Result<(), Failure> {
-    let label = if labelled { format!("[{}] ", clean(&short(&task))) } else { String::new() };
+    let label = if name.is_empty() { name } else { format!("[{name}] ") };
     let task = task_id(&task)?;
     let read = async |stream: LogStream, other: Stream| -> Result<(), Failure> {
         if args.stream == Some(other) {

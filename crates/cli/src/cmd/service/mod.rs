@@ -21,9 +21,10 @@ use serde_json::json;
 
 use self::api::request;
 use self::compose::files::{self, Definition};
+use self::compose::removal::Parts;
 use super::Cluster;
 use crate::args::Format;
-use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, ServiceVerb, WaitArgs};
+use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, RemoveArgs, ServiceVerb, WaitArgs};
 use crate::fail::{Code, Failure};
 use crate::render::text::clean;
 use crate::render::{Out, preview, service as render, tell};
@@ -83,17 +84,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             )
             .await;
         }
-        ServiceVerb::Remove(args) => {
-            let id = &args.id.service;
-            let request = request("DELETE", &format!("services{id}?force=true&recursive={}", args.recursive));
-            let changed = api::about(cluster, id, request).await.map_err(|failure| match failure.code {
-                Code::Conflict if !args.recursive => {
-                    failure.next(format!("proffer service remove --recursive {id}"))
-                }
-                _ => failure,
-            })?;
-            return report(cluster, changed, "removed", args.wait, out).await;
-        }
+        ServiceVerb::Remove(args) => return Box::pin(remove(cluster, &args, out)).await,
         ServiceVerb::Wipe { id, instances, yes } => wipe(cluster, &id.service, &instances, yes, out).await?,
         ServiceVerb::List => out.list(&api::services(cluster).await?)?,
         ServiceVerb::Show(args) => {
@@ -162,6 +153,33 @@ async fn get<T: DeserializeOwned>(cluster: &Cluster, id: &PathId, part: &str) ->
 
 fn post(id: &PathId, action: &str, change: ChangeArgs) -> Request {
     request("POST", &format!("services{id}{action}?force={}", change.force))
+}
+
+async fn remove(cluster: &Cluster, args: &RemoveArgs, out: &Out) -> Result<u8, Failure> {
+    let id = &args.id.service;
+    let parts = if args.recursive { Parts::find(cluster, id).await? } else { Parts::default() };
+    let request = request("DELETE", &format!("services{id}?force=true&recursive={}", args.recursive));
+    let changed = match api::about(cluster, id, request).await {
+        Err(failure) if failure.code == Code::Conflict && !args.recursive => {
+            return Err(failure.next(format!("proffer service remove --recursive {id}")));
+        }
+        // A project whose first job failed has no service yet.
+        Err(failure) if failure.code == Code::NotFound && !parts.jobs.is_empty() => Changed::default(),
+        other => other?,
+    };
+    let jobs = parts.remove_jobs(cluster).await?;
+    let mut record = json!(changed);
+    record["removed_jobs"] = json!(jobs);
+    announce(
+        &changed,
+        &record,
+        "removed",
+        jobs.iter().map(|id| format!("job {} removed", clean(id))).collect(),
+        out,
+    )?;
+    let code = if args.wait.wait { wait::wait(cluster, &changed, args.wait.timeout).await? } else { 0 };
+    parts.remove_networks(cluster, id).await;
+    Ok(code)
 }
 
 async fn wipe(

@@ -2,6 +2,7 @@
 
 pub(super) mod files;
 mod orphans;
+pub(super) mod removal;
 mod shared;
 mod sites;
 
