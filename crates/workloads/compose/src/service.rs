@@ -268,7 +268,10 @@ fn image(service: &Field<'_>) -> Value {
 }
 
 fn environment(context: &Context<'_>, service: &Field<'_>) -> Values {
-    let mut values = Values::new();
+    let given = service.get("environment").entries();
+    // The files can refer to these.
+    let mut values =
+        Values::from_iter(given.iter().filter_map(|(name, it)| Some(((*name).into(), it.text()?))));
     for item in service.get("env_file").items() {
         let is_long = item.value.is_object();
         if is_long {
@@ -292,7 +295,7 @@ fn environment(context: &Context<'_>, service: &Field<'_>) -> Values {
             _ => {}
         }
     }
-    for (name, field) in service.get("environment").entries() {
+    for (name, field) in given {
         let own =
             || context.variables.get(name).filter(|value| context.variables.admits(&field.path, value.len()));
         match field.text().or_else(own) {

@@ -81,3 +81,8 @@ fn compose_file_comes_from_the_environment_and_then_from_dotenv() {
     let machine = machine.variable("COMPOSE_FILE", "/c;/d").variable("COMPOSE_PATH_SEPARATOR", ";");
     assert_eq!(listed_files(&machine.input, &machine), ["/c", "/d"].map(Path::new));
 }
+
+#[test]
+fn an_env_file_sees_the_environment_of_its_service() {
+    assert_eq!(web("environment: [A=1], env_file: vars").file("vars", "B=$A").app("web")["env"]["B"], "1");
+}
