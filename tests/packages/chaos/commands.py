@@ -35,7 +35,7 @@ class Operator:
         self.pending: list[Callable[[], Any]] = []
         self.commands: dict[str, Callable[[], Optional[str]]] = {
             "upgrade": self.upgrade,
-            "rollback": lambda: self.change("rollback", self.name, "--yes"),
+            "rollback": self.rollback,
             "stop": self.stop,
             "restart": lambda: self.verb("restart", self.any_pod()),
             "reinstall": self.reinstall,
@@ -149,6 +149,13 @@ class Operator:
     def upgrade(self) -> str:
         self.upgrades += 1
         return self.set(self.system.upgrades[(self.upgrades - 1) % len(self.system.upgrades)])
+
+    def rollback(self) -> str:
+        outcome = self.change("rollback", self.name, "--yes")
+        # A reinstall forgets the earlier releases, and further attempts would be refused too.
+        if outcome == "refused" and "rollback" in self.missing():
+            self.record("upgrade", self.upgrade())
+        return outcome
 
     def scale(self, direction: int) -> Optional[str]:
         if not (chosen := self.next_count([pods for pods in self.system.pods if pods.option], direction)):
