@@ -305,7 +305,7 @@ impl<W: Write> Packer<W> {
 }
 
 fn refuse_acl(file: impl AsFd) -> io::Result<()> {
-    let has = |name| rustix::fs::fgetxattr(&file, name, &mut [0u8; 0][..]).is_ok_and(|length| length > 0);
+    let has = |name| rustix::fs::fgetxattr(&file, name, &mut [0u8; 0][..]).is_ok();
     match has("system.posix_acl_access") || has("system.posix_acl_default") {
         true => Err(io::Error::other("it has an ACL, which a copy would lack; remove it with `setfacl -b`")),
         false => Ok(()),
