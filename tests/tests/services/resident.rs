@@ -214,14 +214,15 @@ async fn an_instance_keeps_running_if_the_new_agent_could_not_run_it() {
     }
     let services = Services::on(cluster.started().await, 1).await;
     let volume = json!({"containerPath": "data", "mode": "RW", "persistent": {"size": 8}});
-    let app = json!({"id": "/db", "cmd": "echo up; sleep 3600", "cpus": 0.1, "mem": 32, "constraints": [["hostname", "UNLIKE", "c"]],
+    let app = json!({"id": "/db", "cmd": "echo up; sleep 3600", "cpus": 0.1, "mem": 32, "constraints": [["hostname", "UNLIKE", "a"]],
         "container": {"docker": {"image": "lib/box:1"}, "volumes": [volume]}});
     services.api.ok("POST", "/v2/apps", app).await;
     prints(&services, &["up"]).await;
     let task = until("its task", LIMIT, async || services.api.running("/db").await.pop()).await;
     let home = crate::volumes::show(&services.cluster, "services/db.0.data").await["hostname"].take();
     registry.make_private();
-    for (to, cause) in [("c", "constraint"), (if home == "a" { "b" } else { "a" }, "cannot pull")] {
+    // `a` is also the start of every agent's id.
+    for (to, cause) in [("a", "constraint"), (if home == "b" { "c" } else { "b" }, "cannot pull")] {
         let line = format!("volume move services/db.0.data --to {to}");
         crate::volumes::refused(&crate::volumes::cli(&services.cluster, &line).await, 6, cause);
     }

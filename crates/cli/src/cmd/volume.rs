@@ -128,7 +128,7 @@ pub(crate) async fn agent(cluster: &Cluster, given: &str) -> Result<AgentId, Fai
     } else if failure.code == Code::Denied {
         return Err(failure
             .next("or name the agent by its full id, as offers and `proffer volume list -o json` show it"));
-    } else if failure.code != Code::NotFound {
+    } else if !matches!(failure.code, Code::NotFound | Code::Conflict) {
         return Err(failure);
     }
     let agents = cluster.admin.agents().await?;
