@@ -66,7 +66,7 @@ fn each_unsupported_setting_of_a_service_has_its_path() {
         ("mem_limit: lots", "mem_limit", "512m"),
         ("cpus: 1, deploy: {resources: {limits: {cpus: 2}}}", "cpus", "remove one"),
         ("deploy: {mode: global, replicas: 2}", "deploy.mode", "remove replicas"),
-        ("deploy: {placement: {constraints: [a]}}", "deploy.placement", "x-proffer.constraints"),
+        ("deploy: {placement: {constraints: [a]}}", "deploy.placement.constraints[0]", "KEY == VALUE"),
         ("ulimits: {rtprio: 1}", "ulimits.rtprio", "nofile"),
         ("entrypoint: []", "entrypoint", "add command"),
         ("healthcheck: {test: [curl, x]}", "healthcheck.test", "CMD-SHELL"),
