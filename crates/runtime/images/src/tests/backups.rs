@@ -153,7 +153,7 @@ fn a_manifest_refuses_acls() {
     match rustix::fs::setxattr(dir.path(), "system.posix_acl_default", &acl, rustix::fs::XattrFlags::empty())
     {
         Err(rustix::io::Errno::NOTSUP) => {
-            return println!("SKIPPED: a_manifest_refuses_acls: the file system has no ACLs");
+            return eprintln!("SKIPPED: a_manifest_refuses_acls: the file system has no ACLs");
         }
         result => result.unwrap(),
     }
