@@ -65,7 +65,7 @@ with Cluster() as cluster:
     pod("replace", "journal", "1", "--delete-data")
     cluster.run("package", "pod", "hdfs", "stop", "journal", "2")
     pod("replace", "name", "0", "--delete-data")
-    client = "cat > /tmp/core-site.xml && HADOOP_OPTS=-Xmx96m /opt/hadoop/bin/hdfs --config /tmp dfs -cat /first"
+    client = "cat > /tmp/core-site.xml && HADOOP_OPTS=-Xmx96m HADOOP_CONF_DIR=/tmp /opt/hadoop/bin/hdfs dfs -cat /first"
     assert cluster.run("exec", "-i", cluster.pod("hdfs", "data-0")["task"], "--", "sh", "-c", client, text=config) == TEXT
     cluster.run("package", "uninstall", "hdfs", "--yes")
     cluster.run("package", "install", "hdfs", "--yes", "--timeout=15m")
