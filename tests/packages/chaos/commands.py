@@ -252,6 +252,7 @@ class Operator:
         if not any(other["volume"] == volume for other in self.pods()) or self.volume_states(volume) != ["READY"]:
             return "refused"
         backup = self.cluster.dir / "backup.tar"
+        had_current_copy = not self.asks_for_choice(pod)
         self.insist("volume", "backup", volume, str(backup))
         if outdated:
             self.settle()
@@ -261,7 +262,14 @@ class Operator:
         self.insist("volume", "restore", volume, str(backup), done=lambda: self.volume_states(volume) == ["READY"])
         backup.unlink()
         self.start(pod)
+        # The destroyed volume was the only current copy, and only the operator knows that its backup is recent.
+        if had_current_copy and self.asks_for_choice(pod):
+            promote = ("package", "pod", self.name, "promote", pod["type"], str(pod["index"]), "--accept-data-loss")
+            self.insist(*promote, done=lambda: not self.asks_for_choice(pod))
         return "succeeded"
+
+    def asks_for_choice(self, pod: Any) -> bool:
+        return any("pod is known to have all writes" in (other["waiting"] or "") for other in self.pods(pod["type"]))
 
     def move(self) -> Optional[str]:
         self.hurried = False
