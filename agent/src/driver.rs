@@ -354,6 +354,9 @@ impl Driver {
                 // If nobody takes the lease, dropping it ends the transfer.
                 let _ = reply.send(begun.map(|volume| self.effects.makers.volumes.lease(volume)));
             }
+            News::Volumes(volumes::Event::Locate { name, reply }) => {
+                drop(reply.send(self.core.ready_volume(&name)))
+            }
             News::Volumes(volumes::Event::End(name)) => self.core.end_transfer(&name),
         }
     }

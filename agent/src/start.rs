@@ -290,7 +290,8 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
         .chain([features::NO_INIT, features::SECRET_ENV, features::USER_GROUP])
         .chain([features::MOUNTS, features::SHM_SIZE, features::DUAL_PORTS, features::PULL_SECRET])
         .chain([features::GROUP_NETWORK, features::GROUP_VOLUMES, features::LOW_PORTS])
-        .chain([features::PERSISTENT_VOLUMES, features::HOST_ACCESS])
+        .chain([features::PERSISTENT_VOLUMES, features::HOST_ACCESS, features::RUN_OPTIONS])
+        .chain(features::of_architecture(std::env::consts::ARCH))
         .chain(limits_disk.then_some(features::DISK_LIMITS))
         .filter(|_| contained);
     always.into_iter().chain(contained).map(str::to_owned).collect()

@@ -23,6 +23,7 @@ pub(crate) struct Watch {
     pub(crate) timeout: Duration,
     grace: Duration,
     failures: u32,
+    tolerated_failures: u32,
     /// When failures begin to count; absent before the start, and a clock cannot tell all of them.
     counts_from: Option<Instant>,
     /// When the next try is due; none is while one is under way.
@@ -104,6 +105,7 @@ impl Watch {
             timeout: Duration::from_millis(check.timeout_ms),
             grace: Duration::from_millis(check.grace_ms),
             failures: check.failures,
+            tolerated_failures: check.tolerated_failures,
             counts_from: None,
             next: None,
             running: None,
@@ -163,6 +165,9 @@ impl Watch {
                 }
                 self.failed = self.failed.saturating_add(1);
                 let kill = health && self.failures > 0 && self.failed >= self.failures;
+                if !kill && self.failed <= self.tolerated_failures {
+                    return Outcome::default();
+                }
                 // Each report becomes an entry of the masters' log, and a check that never kills may fail for ever.
                 let is_news = health && (kill || self.failed < 4 || self.failed.is_power_of_two());
                 let tell = (is_news || was_ok != Some(false)).then(|| self.result(false, message));
@@ -327,6 +332,18 @@ mod tests {
         assert!(outcomes.iter().all(|(_, kill)| !kill));
         let told: Vec<u32> = outcomes.iter().filter_map(|(told, _)| told.map(|(_, count)| count)).collect();
         assert_eq!(told, [1, 2, 3, 4, 8, 16, 32]);
+    }
+
+    #[test]
+    fn tolerated_failures_are_not_reported() {
+        let zero = Instant::now();
+        let patient = Check { failures: 0, tolerated_failures: 2, grace_ms: 0, ..check(CheckKind::Health) };
+        let mut watch = Watch::parse(7, &patient).expect("good");
+        watch.start(zero);
+        for _ in 0..2 {
+            assert_eq!([(); 3].map(|()| failed(&mut watch, zero).0), [None, None, Some((false, 3))]);
+            watch.over(Ok(()), zero);
+        }
     }
 
     #[test]

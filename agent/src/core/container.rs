@@ -98,6 +98,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         burst: spec.burst,
         revocable: order.resources.has_revocable(),
         container: spec.container.clone(),
+        options: spec.options.clone(),
         disk_bytes: order.resources.scalar(ScalarKind::Disk),
         // What was made for the launch is put in place later.
         image: None,

@@ -51,6 +51,15 @@ impl Core {
         self.volumes.ledger.find(name)
     }
 
+    /// The stored volume, if files can be added to it now. Tasks may be using it.
+    ///
+    /// # Errors
+    /// Why a launch could not have it either.
+    pub fn ready_volume(&self, name: &VolumeName) -> Result<VolumeInfo, Access> {
+        let access = self.volumes.ledger.access(name, name.role(), false);
+        self.volume(name).filter(|_| access == Access::Ready).cloned().ok_or(access)
+    }
+
     /// Begins a backup or a restore of a volume.
     ///
     /// # Errors

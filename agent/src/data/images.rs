@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use proffer_containerizer::highest_limit;
 use proffer_images::{Pinned, Prune, Store};
-use proffer_types::ErrorReason;
+use proffer_types::container::Rlimit;
+use proffer_types::{ErrorReason, Role};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use tokio::sync::watch;
@@ -38,6 +40,25 @@ pub(super) async fn list(images: &Images, outbound: &Outbound) -> Result<(), Gon
         Ok(list) => outbound.answer(Answer::ListImages(list), true).await,
         Err(refusal) => outbound.refuse(refusal).await,
     }
+}
+
+pub(super) async fn inspect(
+    images: &Images,
+    request: admin::InspectImageRequest,
+    outbound: &Outbound,
+) -> Result<(), Gone> {
+    // The leader has checked the role.
+    let config = match images.inspect(&request.image, &Role::new(&request.role).unwrap_or_default()).await {
+        Ok(config) => config,
+        Err(error) => return outbound.refuse(refusal(error)).await,
+    };
+    let rlimits = Rlimit::ALL.iter().map(|kind| (kind.name().to_owned(), highest_limit(*kind))).collect();
+    let image = admin::InspectImageResponse {
+        volumes: config.volumes,
+        health_check: config.health_check.unwrap_or_default(),
+        rlimits,
+    };
+    outbound.answer(Answer::InspectImage(image), true).await
 }
 
 pub(super) async fn pull(

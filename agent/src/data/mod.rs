@@ -12,6 +12,7 @@ mod grant;
 mod images;
 mod logs;
 mod sandbox;
+mod upload;
 mod usage;
 mod volumes;
 mod wake;
@@ -275,6 +276,10 @@ async fn act<L: Logs>(
             _ = requests.message() => Err(Gone),
         },
         (DataAction::ReadImages, Some(Ask::ListImages(_))) => images::list(&tools.images, outbound).await,
+        (DataAction::ReadImages, Some(Ask::InspectImage(request))) => tokio::select! {
+            read = images::inspect(&tools.images, request, outbound) => read,
+            _ = requests.message() => Err(Gone),
+        },
         (DataAction::ChangeImages, Some(Ask::PullImage(pull))) => tokio::select! {
             pulled = images::pull(&tools.images, pull, outbound) => pulled,
             _ = requests.message() => Err(Gone),
@@ -292,6 +297,9 @@ async fn act<L: Logs>(
             sent = volumes::back_up(&tools.volumes, backup, outbound) => sent,
             _ = requests.message() => Err(Gone),
         },
+        (DataAction::RestoreVolume, Some(Ask::RestoreVolume(first))) if first.upload.is_some() => {
+            upload::receive(&tools.volumes, first, outbound, requests).await
+        }
         (DataAction::RestoreVolume, Some(Ask::RestoreVolume(first))) => {
             volumes::restore(&tools.volumes, first, outbound, requests).await
         }

@@ -29,7 +29,7 @@ async fn lease(volumes: &Volumes, name: &str, uid: u64, transfer: Transfer) -> R
     volumes.begin(&name, uid, transfer).await.map_err(|why| Refusal::new(ErrorReason::VolumeNotCopied, why))
 }
 
-fn failed(error: impl ToString) -> Refusal {
+pub(super) fn failed(error: impl ToString) -> Refusal {
     Refusal::new(ErrorReason::VolumeNotCopied, error.to_string())
 }
 
@@ -138,7 +138,10 @@ pub(super) async fn restore(
     match result {
         Ok(sum) => {
             outbound
-                .answer(Answer::RestoreVolume(admin::RestoreVolumeResponse { totals: totals(sum) }), true)
+                .answer(
+                    Answer::RestoreVolume(admin::RestoreVolumeResponse { totals: totals(sum), upload: None }),
+                    true,
+                )
                 .await
         }
         Err(refusal) => outbound.refuse(refusal).await,

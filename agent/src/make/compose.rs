@@ -244,7 +244,7 @@ fn system_files(
 ) -> Result<Vec<File>, Unmade> {
     let asked = &order.spec.container;
     let mut files = vec![
-        system_file(HOSTS, names.hosts(asked.network, &asked.hostname)),
+        system_file(HOSTS, names.hosts(asked.network, &asked.hostname) + &names.extra_hosts(order)),
         system_file("/etc/hostname", format!("{host}\n")),
         system_file(RESOLVER, names.resolver_of(order)),
     ];

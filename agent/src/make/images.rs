@@ -73,9 +73,11 @@ impl Images {
         &self,
         order: &LaunchOrder,
         login: Option<Secret>,
+        volumes: &crate::volumes::Volumes,
         news: &mpsc::UnboundedSender<News>,
     ) -> Result<Made, Unmade> {
         let image = self.get(&order.spec.container.image, order, None, login, news).await?;
+        super::fill::all(order, &image.layers, volumes).await?;
         let (order, names) = (order.clone(), self.discovery.names().unwrap_or_default());
         let read = tokio::task::spawn_blocking(move || OfImage::read(&order, &image, &names)).await;
         Ok(Made::Image(Box::new(read.expect("reading an image does not panic")?)))
@@ -171,6 +173,13 @@ impl Images {
             }
         }
         Err(refusal.into())
+    }
+
+    /// The configuration of an image that tasks of `role` may use.
+    pub(crate) async fn inspect(&self, name: &str, role: &Role) -> Result<proffer_images::Config, Unmade> {
+        let name = self.allowed(Some(role), name)?;
+        let store = self.store().await?.with_credentials(self.settings.credentials_of(role));
+        Ok(Box::pin(store.inspect(&name)).await?)
     }
 
     /// Reads a name. Of images on this node's disk, a role may only have some.

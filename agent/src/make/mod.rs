@@ -6,6 +6,7 @@
 
 mod compose;
 mod downloads;
+mod fill;
 mod hosts;
 mod images;
 mod names;
@@ -103,6 +104,8 @@ pub(crate) enum Unmade {
     Secrets(#[from] admin::Error),
     #[error("{0}")]
     Process(#[from] proffer_images::ProcessError),
+    #[error("{0}")]
+    Fill(String),
 }
 
 impl Unmade {
@@ -208,6 +211,7 @@ impl Makers {
         }
         if need == Need::Image
             && order.spec.container.pull_secret.is_none()
+            && fill::wanted(order).is_empty()
             && let Some(made) = self.images.at_hand(order, &self.news)
         {
             self.launches.entry(launch).or_default();
@@ -217,12 +221,12 @@ impl Makers {
         let (news, order) = (self.news.clone(), order.clone());
         let (images, files) = (self.images.clone(), self.files.clone());
         let (masters, keys) = (self.masters.clone(), self.keys.clone());
-        let work_dir = self.work_dir.clone();
+        let (work_dir, volumes) = (self.work_dir.clone(), self.volumes.clone());
         let making = tokio::spawn(async move {
             let make = async {
                 let login = || pull_secret(&masters, &keys, &order);
                 match need {
-                    Need::Image => images.of_launch(&order, login().await?, &news).await,
+                    Need::Image => images.of_launch(&order, login().await?, &volumes, &news).await,
                     Need::Volume(at) => {
                         images.of_volume(&order, at, login().await?, &news).await.map(Made::Volume)
                     }
@@ -239,7 +243,9 @@ impl Makers {
                             Reason::LaunchFailed
                         }
                         // The same reason whichever of its makers finds the secret missing.
-                        _ if matches!(error, Unmade::NoKeys | Unmade::Secrets(_)) => Reason::ContainerRefused,
+                        _ if matches!(error, Unmade::NoKeys | Unmade::Secrets(_) | Unmade::Fill(_)) => {
+                            Reason::ContainerRefused
+                        }
                         Need::Fetch => Reason::DownloadFailed,
                         Need::Secrets => Reason::ContainerRefused,
                         _ => Reason::ImageFailed,

@@ -5,7 +5,7 @@ use std::sync::Once;
 
 use crate::dns::{Addresses, NETWORK_DOMAIN, with_name_server, with_search_domain};
 use proffer_types::container::{File, Network};
-use proffer_types::record::LaunchOrder;
+use proffer_types::record::{HOST_GATEWAY, LaunchOrder};
 
 use super::hosts;
 
@@ -46,6 +46,16 @@ impl Names {
     /// `/etc/hosts` for a container with this host name; empty for the node's.
     pub(crate) fn hosts(&self, network: Network, hostname: &str) -> String {
         self.hosts_from(|| read(HOSTS), network, &host_name(""), &host_name(hostname))
+    }
+
+    /// The lines of `/etc/hosts` that a launch asks for.
+    pub(super) fn extra_hosts(&self, order: &LaunchOrder) -> String {
+        let node =
+            || self.address.filter(|it| !it.is_loopback()).unwrap_or_else(hosts::node_address).to_string();
+        let line = |(name, address): &(String, String)| {
+            format!("{} {name}\n", if address == HOST_GATEWAY { node() } else { address.clone() })
+        };
+        order.spec.options.extra_hosts.iter().map(line).collect()
     }
 
     fn hosts_from(&self, of_node: impl Fn() -> String, network: Network, node: &str, host: &str) -> String {

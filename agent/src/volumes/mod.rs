@@ -2,6 +2,7 @@
 
 mod disks;
 
+use std::path::PathBuf;
 use std::sync::{Arc, Weak, mpsc as jobs};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -22,7 +23,7 @@ const MEASURE_PAUSE: Duration = Duration::from_secs(5);
 const MEASURE_PAUSE_FACTOR: u32 = 20;
 /// How often, and for how long, a transfer asks for a volume that is not ready yet.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
-const ASK_LIMIT: Duration = Duration::from_secs(10);
+pub(crate) const ASK_LIMIT: Duration = Duration::from_secs(10);
 
 /// What the driver passes on to the core.
 #[derive(Debug)]
@@ -31,6 +32,8 @@ pub enum Event {
     Done(Inventory),
     /// An operator wants a volume for a backup or a restore.
     Begin { name: VolumeName, uid: u64, transfer: Transfer, reply: oneshot::Sender<Result<Lease, Access>> },
+    /// Files of an image or a client are to be added to a volume.
+    Locate { name: VolumeName, reply: oneshot::Sender<Result<VolumeInfo, Access>> },
     /// A [`Lease`] was dropped.
     End(VolumeName),
 }
@@ -85,14 +88,27 @@ impl Volumes {
         uid: u64,
         transfer: Transfer,
     ) -> Result<Lease, String> {
-        let given_up = Instant::now() + ASK_LIMIT;
+        self.ask(ASK_LIMIT, |reply| Event::Begin { name: name.clone(), uid, transfer, reply }).await
+    }
+
+    /// The directory of a volume, once launches could use it.
+    pub(crate) async fn locate(&self, name: &VolumeName, patience: Duration) -> Result<PathBuf, String> {
+        let volume = self.ask(patience, |reply| Event::Locate { name: name.clone(), reply }).await?;
+        self.store.data_dir(&volume).ok_or_else(|| format!("the disk of volume {name} is unavailable"))
+    }
+
+    async fn ask<T>(
+        &self,
+        patience: Duration,
+        event: impl Fn(oneshot::Sender<Result<T, Access>>) -> Event,
+    ) -> Result<T, String> {
+        let began = Instant::now();
         loop {
             let (reply, answer) = oneshot::channel();
-            let _ =
-                self.events.send(News::Volumes(Event::Begin { name: name.clone(), uid, transfer, reply }));
+            let _ = self.events.send(News::Volumes(event(reply)));
             match answer.await {
-                Ok(Ok(lease)) => return Ok(lease),
-                Ok(Err(Access::Wait(_))) if Instant::now() < given_up => tokio::time::sleep(ASK_PAUSE).await,
+                Ok(Ok(granted)) => return Ok(granted),
+                Ok(Err(Access::Wait(_))) if began.elapsed() < patience => tokio::time::sleep(ASK_PAUSE).await,
                 Ok(Err(Access::Wait(why) | Access::Refused(why))) => return Err(why),
                 Ok(Err(Access::Ready)) | Err(_) => return Err("the agent is stopping".into()),
             }

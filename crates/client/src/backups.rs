@@ -12,6 +12,8 @@ use crate::interactive::{DATA_BYTES_MAX, SAID_QUEUED, error, unavailable};
 use crate::volumes::Volume;
 
 pub use pb::VolumeTotals;
+#[doc(hidden)]
+pub use pb::{UploadOptions, UploadResult, UploadedFile};
 
 const BACK_UP: &str = "back up a volume";
 const RESTORE: &str = "restore a volume";
@@ -69,9 +71,32 @@ impl RestoreWriter {
     /// # Errors
     /// The agent refused the archive or failed, or the connection was lost. The volume then has all of the files or none.
     pub async fn finish(self) -> Result<VolumeTotals, Error> {
+        Ok(self.response().await?.totals.unwrap_or_default())
+    }
+
+    /// Starts the next entry of an upload. `false` as for [`send`](Self::send).
+    #[doc(hidden)]
+    pub async fn send_entry(&self, file: UploadedFile) -> bool {
+        let request = pb::RestoreVolumeRequest { file: Some(file), ..Default::default() };
+        !self.done.is_finished() && self.requests.send(request).await.is_ok()
+    }
+
+    /// Ends an upload, and waits until the agent has synced the files.
+    #[doc(hidden)]
+    pub async fn finish_upload(self) -> Result<UploadResult, Error> {
+        if !self.done.is_finished() {
+            _ = self
+                .requests
+                .send(pb::RestoreVolumeRequest { upload_complete: true, ..Default::default() })
+                .await;
+        }
+        self.response().await?.upload.ok_or_else(|| unavailable(RESTORE, "the agent takes no uploads".into()))
+    }
+
+    async fn response(self) -> Result<pb::RestoreVolumeResponse, Error> {
         drop(self.requests);
         match self.done.await {
-            Ok(Ok(response)) => Ok(response.into_inner().totals.unwrap_or_default()),
+            Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(error(RESTORE, &status)),
             Err(died) => Err(unavailable(RESTORE, died.to_string())),
         }
@@ -104,10 +129,24 @@ impl AdminClient {
     /// # Errors
     /// No leader was found.
     pub async fn restore_volume(&self, volume: &Volume) -> Result<RestoreWriter, Error> {
+        self.write_volume(volume, None).await
+    }
+
+    /// Starts a restore, or with `upload` a merge of single files.
+    #[doc(hidden)]
+    pub async fn write_volume(
+        &self,
+        volume: &Volume,
+        upload: Option<UploadOptions>,
+    ) -> Result<RestoreWriter, Error> {
         let mut client = self.leading(RESTORE).await?;
         let (requests, queued) = mpsc::channel(SAID_QUEUED);
-        let first =
-            pb::RestoreVolumeRequest { name: volume.name.clone(), uid: volume.uid, data: Bytes::new() };
+        let first = pb::RestoreVolumeRequest {
+            name: volume.name.clone(),
+            uid: volume.uid,
+            upload,
+            ..Default::default()
+        };
         // The queue is empty.
         let _ = requests.try_send(first);
         let done = tokio::spawn(async move { client.restore_volume(ReceiverStream::new(queued)).await });

@@ -263,6 +263,11 @@ macro_rules! in_order {
     };
 }
 
+in_order! {
+    crate::record::RunOptions { read_only_root, mounts, extra_hosts, sysctls, architecture, tolerated_failures }
+    crate::record::MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }
+}
+
 impl Canonical for GoneAgent {
     fn encode(&self, out: &mut dyn Sink) {
         let Self { id, hostname, since, was_empty } = self;
@@ -396,6 +401,9 @@ impl Canonical for TaskSpec {
         }
         if self.traffic != Default::default() {
             (151u8, &self.traffic).encode(out);
+        }
+        if self.options != Default::default() {
+            (152u8, &self.options).encode(out);
         }
     }
 }

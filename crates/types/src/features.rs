@@ -61,3 +61,14 @@ pub const NAMED_NETWORKS: &str = "named_networks";
 pub const HOST_ACCESS: &str = "host_access";
 /// Back-pressure on executors whose statuses the masters do not confirm.
 pub const STATUS_BACKLOG: &str = "status_backlog";
+/// A read-only root, mount options, extra hosts and sysctls; also uploads to volumes, and reading an image's configuration.
+pub const RUN_OPTIONS: &str = "run_options";
+
+/// The feature of agents with this CPU architecture, as images or Rust name it.
+pub fn of_architecture(name: &str) -> Option<&'static str> {
+    match name {
+        "amd64" | "x86_64" => Some("amd64"),
+        "arm64" | "aarch64" => Some("arm64"),
+        _ => None,
+    }
+}

@@ -695,6 +695,13 @@ impl AdminService for Fake {
         Err(status::unsupported("ListImages"))
     }
 
+    async fn inspect_image(
+        &self,
+        _: Request<admin::InspectImageRequest>,
+    ) -> Answer<admin::InspectImageResponse> {
+        Err(status::unsupported("InspectImage"))
+    }
+
     async fn pull_image(&self, _: Request<admin::PullImageRequest>) -> Answer<Self::PullImageStream> {
         Err(status::unsupported("PullImage"))
     }

@@ -47,6 +47,7 @@ pub use spec::{
     ContainerSpec, Devices, GcPolicy, HostNode, ImageFiles, Isolation, LogLimits, Mounted, NamedAddress,
     Options, Secret, Usage, Users, Volume, VolumeFiles,
 };
+pub use supervised::features::highest_limit;
 pub use supervised::{
     DiskRule, RoleDir, Supervised, has_supervisors, linux_unavailable, open, remove_all,
     user_namespaces_unavailable,

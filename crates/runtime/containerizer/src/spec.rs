@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use proffer_launcher::{Privileges, RootLink};
 use proffer_types::container::{Burst, Container, File};
+use proffer_types::record::RunOptions;
 use proffer_types::{FrameworkId, LaunchId, Role};
 
 use crate::{InstanceId, SeccompProfiles, Supervision};
@@ -178,6 +179,7 @@ pub struct ContainerSpec {
     /// How it differs from the default one. What this machine cannot do of it, or not with the isolation in force, is
     /// answered with `ContainerRefused`. Its `terminal` is not looked at: see `supervision`.
     pub container: Container,
+    pub options: RunOptions,
     /// The image whose files it has instead of the host's; with isolation `linux` only.
     pub image: Option<ImageFiles>,
     /// Files that replace the node's, by absolute paths, unless the task has its own there. Only without an image, and with

@@ -39,6 +39,8 @@ pub struct Config {
     pub exposed_ports: Vec<String>,
     /// Directories with data that should outlive the container.
     pub volumes: Vec<String>,
+    /// Docker's `Healthcheck` object as JSON, or empty. `None` if an earlier release stored the image.
+    pub health_check: Option<String>,
     pub labels: BTreeMap<String, String>,
 }
 
@@ -119,6 +121,12 @@ impl Config {
             stop_signal: one("StopSignal")?,
             exposed_ports: set("ExposedPorts")?,
             volumes: set("Volumes")?,
+            health_check: Some(
+                Some(field(config, "Healthcheck"))
+                    .filter(|it| it.is_object())
+                    .map(Value::to_string)
+                    .unwrap_or_default(),
+            ),
             labels: labels
                 .map(|(name, value)| (name.clone(), text(value, "Labels").unwrap_or_default()))
                 .collect(),

@@ -27,6 +27,7 @@
 //! | Which role may use a cached image? | `store/access` |
 //! | What of a layer is unpacked, and how? | `unpack` |
 //! | How is a volume written to a tar archive, and read from one? | `backup`, `unpack/restore` |
+//! | How does a volume get an image's files, or a client's? | `fill`, `upload` |
 //! | What is where on the disk, and what does a crash leave? | `store/disk` |
 //! | Who downloads files for tasks, and with which rights? | `downloads` |
 //!
@@ -43,6 +44,7 @@ mod document;
 mod downloads;
 mod error;
 mod fault;
+mod fill;
 mod flights;
 mod image;
 mod implied;
@@ -59,6 +61,7 @@ mod store;
 #[cfg(test)]
 mod tests;
 mod unpack;
+pub mod upload;
 mod worker;
 
 pub use backup::{BackupError, Totals, back_up, manifest};
@@ -66,6 +69,7 @@ pub use config::{Config, Overrides, Process, ProcessError};
 pub use digest::{Digest, DigestError};
 pub use downloads::{DownloadError, DownloadOptions, Downloads, PrunedDownloads, Wanted, download_process};
 pub use error::Error;
+pub use fill::fill;
 pub use image::Image;
 pub use mirror::Mirror;
 pub use proffer_launcher::{User, UserError};

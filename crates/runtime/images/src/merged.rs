@@ -56,6 +56,16 @@ impl Merged {
 
     /// Opens a regular file, over links as a container would. `None` if there is none.
     pub(crate) fn file(&self, path: &Path) -> Result<Option<File>, Error> {
+        match self.resolve(path)? {
+            Some((path, Node::Other(layer, FileType::RegularFile))) => {
+                self.entry(layer, &path, OFlags::RDONLY).map(|file| Some(File::from(file)))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Follows links as a container would. Returns the path without links, and the file or directory there.
+    pub(crate) fn resolve(&self, path: &Path) -> Result<Option<(Vec<u8>, Node)>, Error> {
         let mut known = Known::new();
         // The directories from the root to where the way has led, and the names that are left, the next one last.
         let mut here: Vec<Vec<u8>> = vec![Vec::new()];
@@ -90,13 +100,14 @@ impl Merged {
                     }
                     left.extend(names(target.as_bytes()));
                 }
-                Node::Other(layer, FileType::RegularFile) if left.iter().all(Vec::is_empty) => {
-                    return self.entry(layer, &path, OFlags::RDONLY).map(|file| Some(File::from(file)));
+                file @ Node::Other(_, FileType::RegularFile) if left.iter().all(Vec::is_empty) => {
+                    return Ok(Some((path, file)));
                 }
                 Node::Other(..) => return Ok(None),
             }
         }
-        Ok(None)
+        let path = here.pop().unwrap_or_default();
+        self.look(&path, &mut known).map(|node| Some((path, node)))
     }
 
     /// Looks a path up that has no links in it.
@@ -116,7 +127,7 @@ impl Merged {
         Ok(node)
     }
 
-    fn look_in(&self, path: &[u8], layers: &[usize]) -> Result<Node, Error> {
+    pub(crate) fn look_in(&self, path: &[u8], layers: &[usize]) -> Result<Node, Error> {
         let mut parts = Vec::new();
         for &layer in layers {
             let Some(stat) = self.stat(layer, path)? else { continue };
@@ -170,7 +181,7 @@ impl Merged {
         }
     }
 
-    fn entry(&self, layer: usize, path: &[u8], flags: OFlags) -> Result<OwnedFd, Error> {
+    pub(crate) fn entry(&self, layer: usize, path: &[u8], flags: OFlags) -> Result<OwnedFd, Error> {
         self.open_in(layer, path, flags).map_err(|errno| self.error("open", layer, path, errno))
     }
 
@@ -188,6 +199,6 @@ impl Merged {
     }
 }
 
-fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
+pub(crate) fn join(directory: &[u8], name: &[u8]) -> Vec<u8> {
     if directory.is_empty() { name.to_vec() } else { [directory, name].join(&b'/') }
 }

@@ -38,6 +38,7 @@
 
 mod arena;
 mod bare;
+pub mod beneath;
 mod build_id;
 mod capabilities;
 mod cgroups;
@@ -85,7 +86,10 @@ pub use request::{
     Call, EXECUTOR_PATH, GROUP_PATH, INHERITED_MAX, Isolation, Limit, MOUNTS_MAX, Mount, Request,
     SANDBOX_PATH, Sandbox, WindowSize,
 };
-pub use root::{LAYERS_MAX, RootDir, RootFile, RootLink, RootMount, RootSource, RootSpec, RootUpper, Roots};
+pub use root::{
+    LAYERS_MAX, RootDir, RootFile, RootLink, RootMount, RootSource, RootSpec, RootUpper, Roots,
+    make_read_only,
+};
 pub use spawn::spawn;
 pub use template::{ETC_FILES, Template, socket_places};
 pub use user_namespace::{IdRange, UserNamespace, detached_mount};

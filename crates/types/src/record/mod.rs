@@ -4,12 +4,14 @@
 
 mod backlog;
 mod grant;
+mod options;
 mod spec;
 mod status;
 mod task;
 
 pub use backlog::Backlog;
 pub use grant::{Grant, GrantExpression, Rights};
+pub use options::{HOST_GATEWAY, MountOptions, RunOptions, is_subpath};
 pub use spec::{ExecutorSpec, TaskSpec};
 pub(crate) use status::DEVICES_BYTES_MAX;
 pub use status::{Observed, Payload, Status};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::RunOptions;
 use crate::container::{Burst, Check, Container, HealthCheck, Network, Probe, UserNamespace};
 use crate::discovery::{Discovery, Traffic};
 use crate::host_access::HostAccess;
@@ -37,6 +38,7 @@ pub struct TaskSpec {
     /// Its shared devices, capabilities and privileges. Set them with [`Self::set_host_access`].
     pub host_access: HostAccess,
     pub traffic: Traffic,
+    pub options: RunOptions,
     pub spelling: Spelling,
 }
 
@@ -72,6 +74,7 @@ impl Default for TaskSpec {
             membership: None,
             host_access: HostAccess::default(),
             traffic: Traffic::default(),
+            options: RunOptions::default(),
             spelling: Spelling::default(),
         }
     }
@@ -113,7 +116,7 @@ impl TaskSpec {
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
-            _ if self.traffic != Traffic::default() => level::V0_5,
+            _ if self.traffic != Traffic::default() || self.options != RunOptions::default() => level::V0_5,
             _ if self.has_need(features::NAMED_NETWORKS) || self.has_need(features::HOST_ACCESS) => {
                 level::V0_4
             }
@@ -208,8 +211,10 @@ impl TaskSpec {
             (self.has_new_checks(), features::MORE_CHECKS),
             (self.max_completion_ms > 0, features::MAX_COMPLETION),
             (self.executor.is_some(), features::EXECUTOR),
+            (self.options.are_required(), features::RUN_OPTIONS),
         ]
         .into_iter()
         .filter_map(|(used, feature)| used.then_some(feature))
+        .chain(features::of_architecture(&self.options.architecture))
     }
 }

@@ -17,6 +17,7 @@ pub(crate) mod frameworks;
 mod interactive;
 mod networks;
 pub(crate) mod offers;
+mod options;
 mod preemption;
 mod records;
 pub(crate) mod resources;

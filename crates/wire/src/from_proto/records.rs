@@ -272,6 +272,7 @@ pub(crate) fn task_spec(
         more_health: more_health?,
         report_checks: container::report_checks(given.report_checks, &at, problems)?,
         traffic: super::discovery::traffic(given.traffic, &at.field("traffic"), problems)?,
+        options: super::options::run_options(given.run_options, &at, problems)?,
         data: given.data.into(),
         ..TaskSpec::default()
     };

@@ -101,6 +101,7 @@ pub(crate) fn task_spec(
         labels: labels?,
         discovery: discovery?,
         traffic: super::discovery::traffic(spec.traffic, &at.field("traffic"), problems)?,
+        options: super::options::run_options(spec.run_options, at, problems)?,
         container: container?,
         burst: container::burst(spec.burst),
         health: all(health)?,

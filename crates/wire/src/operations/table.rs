@@ -82,6 +82,7 @@ rpcs! {
             WriteFiles: EnterTask, Carried, takes_stream, mutates;
             WatchUsage: ViewAgents, Read, gives_stream;
             ListImages: ViewAgents, Read;
+            InspectImage: ViewAgents, Read;
             PullImage: ChangeAgents, Read, gives_stream, mutates;
             PruneImages: ChangeAgents, Read, mutates;
             BackupVolume: ReadVolume, Read, gives_stream;

@@ -14,6 +14,7 @@ mod executors;
 mod frameworks;
 mod networks;
 mod offers;
+mod options;
 mod preemption;
 pub(crate) mod records;
 mod resources;

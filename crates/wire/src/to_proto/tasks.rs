@@ -27,6 +27,7 @@ pub fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         host_access: (spec.host_access != HostAccess::default()).then(|| host_access(&spec.host_access)),
         discovery: super::discovery::discovery(&spec.discovery),
         traffic: super::discovery::traffic(&spec.traffic),
+        run_options: super::options::run_options(&spec.options),
         container: container::container(&spec.container),
         burst: container::burst(spec.burst),
         health_check: spec.health.as_ref().map(container::health_check),

@@ -218,6 +218,8 @@ impl Attachments {
                     (Some(named), _) => maker.make_at(named.address, spec.launch.0, &ports),
                     // Not kept as a spare when this member exits: others may still run in it.
                     (None, true) => maker.make(spec.launch.0, &ports),
+                    // Nor may another task inherit its sysctls.
+                    (None, false) if !spec.options.sysctls.is_empty() => maker.make(spec.launch.0, &ports),
                     (None, false) => maker.make_for(spec.framework.0, spec.launch.0, &ports),
                 };
                 made.map(|made| Some((made.namespace, Some(made.address)))).map_err(network_error)

@@ -5,6 +5,7 @@ use std::path::Path;
 use proffer_types::container::{Network, Rlimit, RlimitValue, UserNamespace};
 use proffer_wire::supervisor::v1::{Limit, LimitKind};
 use prost::bytes::Bytes;
+use rustix::process::{Resource, getrlimit};
 
 use super::SANDBOX_INSIDE;
 use super::confine::not_contained;
@@ -21,7 +22,7 @@ pub(super) struct Features {
 /// Checks it; what cannot be had is refused, by its field. `sandbox` is where a plain process finds its own.
 pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> Result<Features, Error> {
     let container = &spec.container;
-    let limits = container.rlimits.iter().map(|(kind, value)| limit(*kind, *value));
+    let limits = container.rlimits.iter().map(|(kind, value)| limit(*kind, *value, spec));
     let limits = limits.collect::<Result<_, _>>()?;
     if options.isolation != Isolation::Linux {
         let unlimited = options.isolation == Isolation::Process;
@@ -42,6 +43,12 @@ pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> 
             return Err(not_contained(field, options.isolation));
         }
     }
+    if !spec.options.sysctls.is_empty() && container.network == Network::Host {
+        return Err(Error::Refused {
+            field: "run_options.sysctls".into(),
+            why: "they need a network other than the host's".into(),
+        });
+    }
     let wanted = Path::new(&container.working_directory);
     let working_directory = match options.isolation {
         _ if wanted.as_os_str().is_empty() || wanted.is_absolute() => wanted.to_owned(),
@@ -55,27 +62,41 @@ pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> 
     })
 }
 
-fn limit(kind: Rlimit, value: RlimitValue) -> Result<Limit, Error> {
-    let (number, wire) = match kind {
-        Rlimit::Core => (libc::RLIMIT_CORE, LimitKind::Core),
-        Rlimit::Cpu => (libc::RLIMIT_CPU, LimitKind::Cpu),
-        Rlimit::Data => (libc::RLIMIT_DATA, LimitKind::Data),
-        Rlimit::Fsize => (libc::RLIMIT_FSIZE, LimitKind::Fsize),
-        Rlimit::Memlock => (libc::RLIMIT_MEMLOCK, LimitKind::Memlock),
-        Rlimit::Nofile => (libc::RLIMIT_NOFILE, LimitKind::Nofile),
-        Rlimit::Nproc => (libc::RLIMIT_NPROC, LimitKind::Nproc),
-        Rlimit::Stack => (libc::RLIMIT_STACK, LimitKind::Stack),
+/// The highest value of a resource limit that containers can have.
+pub fn highest_limit(kind: Rlimit) -> u64 {
+    hard_limit(kind).1
+}
+
+fn hard_limit(kind: Rlimit) -> (LimitKind, u64) {
+    let (resource, wire) = match kind {
+        Rlimit::Core => (Resource::Core, LimitKind::Core),
+        Rlimit::Cpu => (Resource::Cpu, LimitKind::Cpu),
+        Rlimit::Data => (Resource::Data, LimitKind::Data),
+        Rlimit::Fsize => (Resource::Fsize, LimitKind::Fsize),
+        Rlimit::Memlock => (Resource::Memlock, LimitKind::Memlock),
+        Rlimit::Nofile => (Resource::Nofile, LimitKind::Nofile),
+        Rlimit::Nproc => (Resource::Nproc, LimitKind::Nproc),
+        Rlimit::Stack => (Resource::Stack, LimitKind::Stack),
     };
-    let refused = |why: String| Error::Refused { field: format!("container.rlimits[{}]", kind.name()), why };
     // The supervisor has the agent's own, and may be unable to raise them.
-    let mut own = libc::rlimit64 { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: `own` is written by the call.
-    if unsafe { libc::getrlimit64(number, &mut own) } == -1 {
-        return Err(refused(std::io::Error::last_os_error().to_string()));
-    }
-    let highest = value.soft.max(value.hard.unwrap_or(value.soft));
-    if highest > own.rlim_max {
-        return Err(refused(format!("{highest} is above this agent's own hard limit of {}", own.rlim_max)));
+    (wire, getrlimit(resource).maximum.unwrap_or(u64::MAX))
+}
+
+fn limit(kind: Rlimit, mut value: RlimitValue, spec: &ContainerSpec) -> Result<Limit, Error> {
+    let refused = |why: String| Error::Refused { field: format!("container.rlimits[{}]", kind.name()), why };
+    let ((wire, most), highest) = (hard_limit(kind), value.soft.max(value.hard.unwrap_or(value.soft)));
+    if highest > most {
+        if spec.image.is_none() {
+            return Err(refused(format!("{highest} is above this agent's own hard limit of {most}")));
+        }
+        // Definitions for Docker commonly ask for "unlimited", and work with less.
+        tracing::warn!(
+            launch.id = spec.launch.0,
+            limit = kind.name(),
+            most,
+            "lowered a resource limit to the agent's own"
+        );
+        value = RlimitValue { soft: value.soft.min(most), hard: value.hard.map(|hard| hard.min(most)) };
     }
     if value.hard.is_some_and(|hard| hard < value.soft) {
         return Err(refused(format!("the soft limit {} is above the hard one", value.soft)));

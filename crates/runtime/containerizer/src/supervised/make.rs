@@ -5,7 +5,7 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::sync::Arc;
 
-use proffer_launcher::IdRange;
+use proffer_launcher::{IdRange, make_read_only};
 use proffer_lifecycle::{Input, Need, Request, Size, Unfit};
 use proffer_types::container::{Network, UserNamespace};
 use proffer_types::{LaunchId, Reason};
@@ -54,10 +54,11 @@ impl Parts {
     }
 
     fn connect(&mut self, network: Arc<OwnedFd>, address: Option<Ipv4Addr>) -> Result<(), Error> {
+        super::sysctls::apply(&network, &self.spec.options.sysctls)?;
         self.bridge = address.map(|address| (network.clone(), address));
         self.descriptors.push((Descriptor::Network, network));
         self.address = address;
-        self.name_address()
+        self.complete_root()
     }
 
     /// Whether its root has volumes whose sources exist only once its sandbox is complete.
@@ -67,11 +68,16 @@ impl Parts {
     }
 
     /// Puts its address into its /etc/hosts once it has both a root and a network, which are made in either order.
-    fn name_address(&mut self) -> Result<(), Error> {
+    /// Only then can the root become read-only.
+    fn complete_root(&mut self) -> Result<(), Error> {
         let root = self.descriptors.iter().find(|(what, _)| *what == Descriptor::Root);
         let names = self.spec.image.as_ref().and_then(|image| image.bridge_names.as_deref());
-        let (Some((_, root)), Some(names)) = (root, names) else { return Ok(()) };
-        self.address.take().map_or(Ok(()), |address| add_host(root, address, names))
+        let Some((_, root)) = root else { return Ok(()) };
+        if let Some(names) = names {
+            let Some(address) = self.address.take() else { return Ok(()) };
+            add_host(root, address, names)?;
+        }
+        if self.spec.options.read_only_root { make_read_only(root).map_err(root_error) } else { Ok(()) }
     }
 }
 
@@ -265,7 +271,7 @@ impl Machine {
         made.extend(sockets.into_iter().map(|socket| (Descriptor::Inherited, socket)));
         parts.descriptors.extend(made.into_iter().map(|(what, fd)| (what, Arc::new(fd))));
         parts.grafts = targets;
-        parts.name_address()
+        parts.complete_root()
     }
 
     fn sandbox_of(&self, parts: &Parts) -> Sandbox {
@@ -277,7 +283,7 @@ impl Machine {
             let result = made.and_then(|root| {
                 let (Some(root), Some(parts)) = (root, self.parts.get_mut(&launch)) else { return Ok(()) };
                 parts.descriptors.push((Descriptor::Root, root.into()));
-                parts.name_address()
+                parts.complete_root()
             });
             let result = result.map_err(Unfit::from);
             self.heard.push_back(Input::Made { launch, need, result });
@@ -353,7 +359,14 @@ impl Machine {
 
 fn own<'a>(parts: &'a Parts, sandbox: &'a Sandbox, group: Option<&'a Path>) -> Own<'a> {
     let ids = parts.granted().ids.map(|first| IdRange { first, count: Users::RANGE });
-    Own { role: &parts.spec.role, ids, sandbox, group, has_image: parts.spec.image.is_some() }
+    Own {
+        role: &parts.spec.role,
+        ids,
+        sandbox,
+        group,
+        has_image: parts.spec.image.is_some(),
+        options: &parts.spec.options.mounts,
+    }
 }
 
 impl From<Error> for Unfit {

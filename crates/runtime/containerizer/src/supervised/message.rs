@@ -54,7 +54,7 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
         }),
         descriptors: fds.iter().map(|(what, _)| (*what).into()).collect(),
         mounts: mounts(fds),
-        checks: checks(&spec.supervision, own_address),
+        checks: checks(&spec.supervision, own_address, spec.options.tolerated_failures),
         max_completion_ms,
         kill_grace_ms,
         group: group.as_ref().map(|members| pb::Group { first: members[0].0, size: members.len() as u32 }),
@@ -96,7 +96,7 @@ fn mounts(fds: &[(Descriptor, Arc<OwnedFd>)]) -> Vec<pb::Mount> {
     dirs.map(|_| pb::Mount { target: super::GROUP_INSIDE.to_owned(), read_only: false }).collect()
 }
 
-fn checks(supervision: &Supervision, own_address: Option<IpAddr>) -> Vec<pb::Check> {
+fn checks(supervision: &Supervision, own_address: Option<IpAddr>, tolerated_failures: u32) -> Vec<pb::Check> {
     let check = |kind: pb::CheckKind, check: &crate::Check| pb::Check {
         kind: kind.into(),
         probe: Some(probe(&check.probe)),
@@ -111,6 +111,7 @@ fn checks(supervision: &Supervision, own_address: Option<IpAddr>) -> Vec<pb::Che
     let health = supervision.health.iter().map(|health| pb::Check {
         grace_ms: health.grace_ms,
         failures: health.failures,
+        tolerated_failures,
         ..check(pb::CheckKind::Health, &health.check)
     });
     let readiness = supervision.readiness.as_ref().map(|look| check(pb::CheckKind::Readiness, look));

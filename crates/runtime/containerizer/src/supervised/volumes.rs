@@ -1,16 +1,18 @@
 //! What is mounted in a container besides its image.
 
+use std::collections::BTreeMap;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots, detached_mount};
+use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots, beneath, detached_mount};
 use proffer_types::Role;
 use proffer_types::canonical::digest;
 use proffer_types::container::{SECRETS_DIR, SERVICES_PROGRAM};
+use proffer_types::record::MountOptions;
 use proffer_types::text::hex;
 use rustix::fs::{
-    CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags, StatVfsMountFlags, Uid, fchown, fstat, fstatvfs,
-    openat, openat2,
+    CWD, Dir, Gid, Mode, OFlags, ResolveFlags, StatVfsMountFlags, Uid, fchown, fstat, fstatvfs, openat,
+    openat2,
 };
 use rustix::io::Errno;
 
@@ -21,6 +23,8 @@ use super::user::Account;
 use crate::{Error, Secret, Volume, VolumeFiles};
 
 const PAGE: u64 = 4_096;
+const LOCALTIME: &str = "/etc/localtime";
+const TIMEZONE: &str = "/etc/timezone";
 /// Where a task without a group has its group volumes: in its sandbox, so that its disk limit applies.
 const OWN_VOLUMES: &str = ".volumes";
 
@@ -32,6 +36,7 @@ pub(super) struct Own<'a> {
     /// The directory of its group on the host, which no task can reach.
     pub(super) group: Option<&'a Path>,
     pub(super) has_image: bool,
+    pub(super) options: &'a BTreeMap<String, MountOptions>,
 }
 
 /// The mounts of secrets and volumes. `dirs` are the directories of the node that tasks may have.
@@ -45,6 +50,7 @@ pub(super) fn mounts(
 ) -> Result<Vec<RootMount>, Error> {
     let mut mounts = secret_mounts(secrets, own);
     for volume in volumes {
+        let options = own.options.get(&volume.path);
         let source = match &volume.files {
             VolumeFiles::Layers(layers) => {
                 let other = RootSpec { layers: layers.clone(), ids: own.ids, ..RootSpec::default() };
@@ -56,6 +62,17 @@ pub(super) fn mounts(
                     field: "container.volumes".into(),
                     why: format!("{}: {errno}; install it on this node", services_program.display()),
                 })?)
+            }
+            VolumeFiles::Host(path)
+                if !volume.writable && [LOCALTIME, TIMEZONE].map(Path::new).contains(&path.as_path()) =>
+            {
+                RootSource::File(RootFile {
+                    path: PathBuf::new(),
+                    bytes: time_zone(path),
+                    mode: 0o644,
+                    uid: 0,
+                    gid: 0,
+                })
             }
             VolumeFiles::Host(path) => {
                 let opened = dirs
@@ -82,7 +99,14 @@ pub(super) fn mounts(
                 RootSource::Mount(detached_mount(opened.as_fd(), !volume.writable, None).map_err(root_error)?)
             }
             VolumeFiles::Memory(bytes) => {
-                RootSource::Memory { bytes: *bytes, mode: 0o1777, files: Vec::new() }
+                let MountOptions { mode, uid, gid, noexec, .. } = options.cloned().unwrap_or_default();
+                RootSource::Tmpfs {
+                    bytes: *bytes,
+                    mode: mode.unwrap_or(0o1777),
+                    owner: (uid, gid),
+                    noexec,
+                    files: Vec::new(),
+                }
             }
             VolumeFiles::Sandbox(path) => {
                 let failed = path_error("container.volumes", &path.to_string_lossy());
@@ -92,7 +116,10 @@ pub(super) fn mounts(
                 group_volume(name, own).map_err(path_error("container.group_volumes", name))?,
             ),
             VolumeFiles::Persistent { dir, shared } => {
-                let opened = persistent(dir, volume.writable, *shared, own);
+                let opened = match options {
+                    Some(options) => part_of_volume(dir, &options.subpath, volume.writable, own),
+                    None => persistent(dir, volume.writable, *shared, own),
+                };
                 RootSource::Path(opened.map_err(|errno| Error::Refused {
                     field: "container.persistent_volumes".into(),
                     why: format!("{}: cannot open the volume's directory: {errno}", volume.path),
@@ -104,28 +131,34 @@ pub(super) fn mounts(
     }
     // A volume below another one is mounted after it.
     mounts.sort_by(|a, b| a.target.cmp(&b.target));
-    provide_mount_points(&mounts, volumes, own.sandbox)?;
+    super::mount_points::provide(&mounts, volumes, own)?;
     Ok(mounts)
 }
 
-/// Creates the mount points inside read-only directories of the sandbox, which are the task's own.
-fn provide_mount_points(mounts: &[RootMount], volumes: &[Volume], sandbox: &Sandbox) -> Result<(), Error> {
-    for volume in volumes.iter().filter(|volume| !volume.writable) {
-        let VolumeFiles::Sandbox(source) = &volume.files else { continue };
-        for mount in mounts.iter().filter(|mount| mount.target != Path::new(&volume.path)) {
-            let Ok(below) = mount.target.strip_prefix(&volume.path) else { continue };
-            let failed = path_error("container.volumes", &mount.target.to_string_lossy());
-            let is_directory = match &mount.source {
-                RootSource::Memory { .. } => true,
-                RootSource::File(_) => false,
-                RootSource::Path(fd) | RootSource::Shared(fd) | RootSource::Mount(fd) => {
-                    FileType::from_raw_mode(fstat(fd).map_err(&failed)?.st_mode) == FileType::Directory
-                }
-            };
-            sandbox.provide(&source.join(below), is_directory).map_err(failed)?;
-        }
+/// The node's `/etc/localtime` or `/etc/timezone`. Many distributions lack the latter, and an empty former means UTC.
+fn time_zone(path: &Path) -> Vec<u8> {
+    std::fs::read(path).unwrap_or_else(|_| {
+        let link = std::fs::read_link(LOCALTIME).unwrap_or_default();
+        let zone =
+            link.to_str().and_then(|it| it.rsplit_once("zoneinfo/")).map_or("Etc/UTC", |(_, zone)| zone);
+        if path == Path::new(TIMEZONE) { format!("{zone}\n").into_bytes() } else { Vec::new() }
+    })
+}
+
+/// Opens a file or directory of a persistent volume. Only an empty directory of root is given to the task's user.
+fn part_of_volume(dir: &Path, subpath: &str, writable: bool, own: &Own<'_>) -> Result<OwnedFd, Errno> {
+    let volume = openat(CWD, dir, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?;
+    // The tasks that share it may have different users.
+    let dir = match beneath::directory(&volume, subpath, 0o777) {
+        Err(Errno::NOTDIR) => return beneath::open(&volume, subpath, OFlags::PATH),
+        opened => opened?,
+    };
+    let Account { uid, gid } = own.sandbox.account;
+    // The first two entries are `.` and `..`.
+    if writable && uid != 0 && fstat(&dir)?.st_uid == 0 && Dir::read_from(&dir)?.nth(2).is_none() {
+        fchown(&dir, Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)))?;
     }
-    Ok(())
+    Ok(dir)
 }
 
 /// Refuses a volume that the task could not use, because its user namespace lacks the owner or the group. The kernel

@@ -184,6 +184,7 @@ impl Bench {
             launch,
             framework: FRAMEWORK,
             role: proffer_types::Role::star(),
+            options: Default::default(),
             instance,
             argv: program.argv(),
             env: vec![("PATH".into(), "/usr/bin:/bin".into()), ("PROFFER_SANDBOX".into(), sandbox)],

@@ -22,7 +22,7 @@ use crate::merged::Merged;
 use crate::reference::Reference;
 use crate::source::Source;
 use crate::unpack::Section;
-use crate::{Error, implied, worker};
+use crate::{Config, Error, implied, worker};
 
 /// How often progress is told.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -75,6 +75,23 @@ impl Store {
         source.close().await;
         pulled?;
         self.image(image).ok_or_else(|| gone(image))
+    }
+
+    /// Reads an image's configuration, without its layers.
+    ///
+    /// # Errors
+    /// As for [`pull`](Self::pull).
+    pub async fn inspect(&self, reference: &Reference) -> Result<Config, Error> {
+        let (super::Pinned { image, name }, outage) = self.pin_or_cached(reference).await?;
+        let cached = self.image(image).filter(|_| self.permits(&name, image));
+        if let Some(cached) = cached.filter(|it| it.config.health_check.is_some() || outage.is_some()) {
+            return Ok(cached.config);
+        }
+        let _turn = self.inner.turn(&name).await;
+        let source = self.inner.source(&self.access, &name, false).await?;
+        let described = Box::pin(self.inner.describe(&self.access, &name, image, &source)).await;
+        source.close().await;
+        Ok(described?.1)
     }
 
     /// Records that a reference led to an image that is there. With `as_name`, this counts as a pull by that name. Blocks.
@@ -155,15 +172,14 @@ impl Inner {
         Some(self.archives.acquire().await.expect("never closed"))
     }
 
-    /// Gets an image that is not there.
-    async fn pull(
+    /// An image's manifest, its configuration, and the digests of its unpacked layers.
+    async fn describe(
         self: &Arc<Self>,
         access: &Access,
         reference: &Reference,
         image: Digest,
         source: &Source,
-        progress: &mut (impl FnMut(Progress) + Send),
-    ) -> Result<(), Error> {
+    ) -> Result<(Manifest, Config, Vec<Digest>), Error> {
         let what = format!("{}@{image}", source.name());
         if !self.has_proof(access, reference) {
             self.look_up(access, &reference.with_digest(image), source).await?;
@@ -176,6 +192,19 @@ impl Inner {
         };
         let fetched = self.config(manifest.config, source).await?;
         let (config, layers) = configuration(&what, &fetched.bytes, &manifest, &self.machine)?;
+        Ok((manifest, config, layers))
+    }
+
+    /// Gets an image that is not there.
+    async fn pull(
+        self: &Arc<Self>,
+        access: &Access,
+        reference: &Reference,
+        image: Digest,
+        source: &Source,
+        progress: &mut (impl FnMut(Progress) + Send),
+    ) -> Result<(), Error> {
+        let (manifest, config, layers) = self.describe(access, reference, image, source).await?;
 
         let kept = Kept::new(self, &layers);
         for round in 0.. {

@@ -30,6 +30,7 @@ use crate::spawn::errno_of;
 use crate::user_namespace::IdRange;
 use make::Maker;
 use stage::Stage;
+pub use volumes::make_read_only;
 
 /// The most layers of a root. Docker builds up to 127, other tools more, and overlayfs takes 500.
 pub const LAYERS_MAX: usize = 256;
@@ -139,6 +140,8 @@ pub enum RootSource {
         /// What is in it from the start, by paths below it.
         files: Vec<RootFile>,
     },
+    /// As `Memory`, with an owner as the container numbers users.
+    Tmpfs { bytes: u64, mode: u32, owner: (u32, u32), noexec: bool, files: Vec<RootFile> },
     /// One file in memory, likewise. Its path is not used.
     File(RootFile),
 }

@@ -29,7 +29,7 @@ const STRANGERS_MAX: Duration = Duration::from_secs(2);
 /// What it is mounted on.
 pub(super) fn end(source: &RootSource) -> Result<End, Errno> {
     match source {
-        RootSource::Memory { .. } => Ok(End::Directory),
+        RootSource::Memory { .. } | RootSource::Tmpfs { .. } => Ok(End::Directory),
         RootSource::File(_) => Ok(End::File),
         RootSource::Path(mount) | RootSource::Shared(mount) | RootSource::Mount(mount) => {
             let kind = FileType::from_raw_mode(fstat(mount)?.st_mode);
@@ -81,24 +81,46 @@ pub(super) fn detached(
     let read_only = if read_only { libc::MOUNT_ATTR_RDONLY } else { 0 };
     let attributes = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | read_only;
     let set = |mount: OwnedFd, recursive, users: Option<&UserNamespace>| {
-        let users = users.map(|users| users.fd().as_raw_fd());
-        let deadline = Instant::now() + STRANGERS_MAX;
-        loop {
-            match sys::mount_setattr(mount.as_raw_fd(), recursive, attributes, users) {
-                Err(libc::EBUSY) if Instant::now() < deadline => thread::sleep(Duration::from_millis(1)),
-                set => return set.map(|()| mount).map_err(Errno::from_raw_os_error),
-            }
-        }
+        set_attributes(&mount, recursive, attributes, users).map(|()| mount)
     };
     match source {
+        RootSource::Tmpfs { bytes, mode, owner, noexec, files } => {
+            let mount = memory(bytes, mode, owner, &files, users)?;
+            let noexec = if noexec { libc::MOUNT_ATTR_NOEXEC } else { 0 };
+            set_attributes(&mount, false, attributes | noexec, None).map(|()| mount)
+        }
         RootSource::Path(mount) => set(mount, true, users),
         RootSource::Shared(mount) => match set(rustix::io::fcntl_dupfd_cloexec(&mount, 0)?, true, users) {
             Err(Errno::INVAL | Errno::OPNOTSUPP) => set(mount, true, None),
             mapped => mapped,
         },
         RootSource::Mount(mount) => set(mount, true, None),
-        RootSource::Memory { bytes, mode, files } => set(memory(bytes, mode, &files, users)?, false, None),
+        RootSource::Memory { bytes, mode, files } => {
+            set(memory(bytes, mode, (0, 0), &files, users)?, false, None)
+        }
         RootSource::File(file) => set(memory_file(file, users)?, false, None),
+    }
+}
+
+/// Makes a detached root read-only. What is mounted in it keeps its own mode.
+pub fn make_read_only(root: &OwnedFd) -> Result<(), Error> {
+    set_attributes(root, false, libc::MOUNT_ATTR_RDONLY, None)
+        .map_err(|errno| Error::new(Step::RootMount, errno.raw_os_error()))
+}
+
+fn set_attributes(
+    mount: &OwnedFd,
+    recursive: bool,
+    attributes: u64,
+    users: Option<&UserNamespace>,
+) -> Result<(), Errno> {
+    let users = users.map(|users| users.fd().as_raw_fd());
+    let deadline = Instant::now() + STRANGERS_MAX;
+    loop {
+        match sys::mount_setattr(mount.as_raw_fd(), recursive, attributes, users) {
+            Err(libc::EBUSY) if Instant::now() < deadline => thread::sleep(Duration::from_millis(1)),
+            set => return set.map_err(Errno::from_raw_os_error),
+        }
     }
 }
 
@@ -107,7 +129,7 @@ fn memory_file(file: RootFile, users: Option<&UserNamespace>) -> Result<OwnedFd,
     const NAME: &str = "file";
     // A size of 0 would mean no limit.
     let bytes = file.bytes.len() as u64 + 1;
-    let tmpfs = memory(bytes, 0o700, &[RootFile { path: NAME.into(), ..file }], users)?;
+    let tmpfs = memory(bytes, 0o700, (0, 0), &[RootFile { path: NAME.into(), ..file }], users)?;
     // The kernel clones nothing from a detached mount (until Linux 6.15).
     move_mount(&tmpfs, c"", CWD, PLACE, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
     let _attached = Attached;
@@ -119,17 +141,18 @@ fn memory_file(file: RootFile, users: Option<&UserNamespace>) -> Result<OwnedFd,
 fn memory(
     bytes: u64,
     mode: u32,
+    (uid, gid): (u32, u32),
     files: &[RootFile],
     users: Option<&UserNamespace>,
 ) -> Result<OwnedFd, Errno> {
     let host = |id: u32| users.map_or(Some(id), |users| users.host_id(id)).ok_or(Errno::INVAL);
-    let owner = host(0)?;
+    let owner = host(uid)?;
     let tmpfs = fsopen(c"tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let options = [
         ("size", bytes.to_string()),
         ("mode", format!("{mode:o}")),
         ("uid", owner.to_string()),
-        ("gid", owner.to_string()),
+        ("gid", host(gid)?.to_string()),
     ];
     for (name, value) in options {
         fsconfig_set_string(&tmpfs, name, value)?;
