@@ -257,6 +257,7 @@ impl Active {
             jobs: jobs.client.clone(),
         };
         let autoscaler = Box::pin(crate::autoscale::run(term.clone(), services.clone()));
+        let growth = Box::pin(crate::growth::run(admin.clone(), services.clone()));
         let mut workers = JoinSet::new();
         let (edge_calls, calls) = mpsc::unbounded_channel();
         workers.spawn(edge::calls::perform(term.clone(), claims, calls));
@@ -296,6 +297,7 @@ impl Active {
                 error = Box::pin(store::format::follow(upgrading)) => error.into(),
                 never = autoscaler => match never {},
                 never = settings => match never {},
+                never = growth => match never {},
             }
         };
         Ok((active, Box::pin(background)))

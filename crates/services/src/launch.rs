@@ -131,6 +131,7 @@ fn steps(
         spec.resources = resources;
         if cluster_version >= proffer_types::level::V0_5 {
             spec.traffic = task_spec::traffic(&launch.service.spec);
+            spec.options.tolerated_failures = task_spec::tolerated_failures(&launch.service.spec);
         }
         if launch.service.spec.is_bridge() && spec.container.hostname.is_empty() {
             // With the node's name, the container could not resolve that name to the node.

@@ -9,6 +9,7 @@ pub mod config;
 pub mod daemon;
 mod edge;
 mod event;
+mod growth;
 mod handle;
 mod jobs;
 mod launch;

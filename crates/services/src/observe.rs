@@ -61,6 +61,7 @@ fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes
         reserved: reservations.iter().filter_map(held).collect(),
         // A row has what tasks use of dynamic reservations among its unreserved amounts.
         lent: reservations.iter().fold(plain(&row.used), |rest, it| rest.without(&amounts(&it.used))),
+        volumes: Default::default(),
         disconnected: !row.connected,
         contact,
         unreachable: row.state == Reachability::Unreachable,

@@ -113,8 +113,12 @@ impl<'a> JobCall<'a> {
         // A job keeps its role, so one from before the cluster was secured stays in the default role.
         let known = self.job(&id).map(|entry| entry.role().clone());
         // As a service can, a job may ask for the role that it would have on a secured cluster, to join that role's network.
-        let is_own =
-            |(team, _): &(&str, &str)| self.call.view.secured || self.call.parameter("role") == Some(team);
+        // It needs that role for volumes too.
+        let is_own = |(team, _): &(&str, &str)| {
+            self.call.view.secured
+                || self.call.parameter("role") == Some(team)
+                || !job.labels.settings().mounts.is_empty()
+        };
         let role = match (known, id.split_once('.').filter(is_own)) {
             (Ok(role), _) => role,
             (Err(missing), _) if mode == Mode::Replace => return Err(missing),

@@ -18,6 +18,7 @@ mod metronome;
 mod names;
 mod packages;
 mod pods;
+mod projects;
 mod queue;
 mod records;
 mod resume;
@@ -67,6 +68,8 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "packages", rest @ ..] => packages::route(call, rest).await,
         ["proffer", "v1", "deployments", rest @ ..] => deployments::route_progress(call, rest).await,
         ["proffer", "v1", "volume-move"] => Box::pin(volumes::check_move(call)).await,
+        ["proffer", "v1", "volume-groups"] => volumes::list_groups(call),
+        ["proffer", "v1", "projects", rest @ ..] => Box::pin(projects::route(call, rest)).await,
         ["proffer", "v1", "resume"] => Box::pin(resume::route(call)).await,
         ["proffer", "v1", "dry-run", rest @ ..] => Box::pin(dry_run::route(call, rest)).await,
         ["proffer", "v1", "jobs", rest @ ..] => Box::pin(jobs::route(call, rest)).await,

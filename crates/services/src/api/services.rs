@@ -80,6 +80,9 @@ fn list(call: &Call) -> Reply {
 
 async fn add(call: &Call) -> Result<Outcome, Fault> {
     let (mut document, warnings) = parse_document(&call.body()?)?;
+    // As `docker compose up` starts the containers that have exited.
+    let ids = document.services.iter().map(|spec| spec.id());
+    let exited = Vec::from_iter(ids.filter(|id| call.view.desired.exited(id) != (0, 0)).cloned());
     call.deploy(call.flag("force", false)?, move |draft| {
         draft.warn(warnings);
         for group in document.groups.iter().filter(|group| !group.id.is_root()) {
@@ -87,7 +90,9 @@ async fn add(call: &Call) -> Result<Outcome, Fault> {
         }
         let services = std::mem::take(&mut document.services);
         draft.edit.add(document);
-        services.into_iter().try_for_each(|spec| draft.put(spec))
+        services.into_iter().try_for_each(|spec| draft.put(spec))?;
+        exited.iter().for_each(|id| _ = draft.edit.restart(id));
+        Ok(())
     })
     .await
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_cluster::{Agent, Fit, Short};
-use proffer_deployments::{Desired, Instance, Owner, volumes};
+use proffer_deployments::{Desired, Group, Instance, Owner, volumes};
 use proffer_marathon::labels::PINNED;
 use proffer_marathon::{Claim, PathId, Service, Sizing, Spec, Tree, status};
 use proffer_packages::plan::Survey;
@@ -27,7 +27,16 @@ pub(super) fn records(view: &View, service: &Service) -> Vec<status::Volume> {
         host: volume.host.clone(),
         state: state.to_owned(),
     };
-    volumes(&view.desired, &view.actual, spec.id(), spec.role()).into_iter().map(record).collect()
+    let mounted = spec.mounts().filter_map(|(name, mount)| {
+        let volume = view.actual.cluster().volumes.get(&name)?;
+        let state = if volume.is_usable() { VolumeUse::Attached.name() } else { volume.state.name() };
+        Some(status::Volume { path: mount.path.clone(), ..record((&Owner::new(spec, 0), volume, state)) })
+    });
+    volumes(&view.desired, &view.actual, spec.id(), spec.role())
+        .into_iter()
+        .map(record)
+        .chain(mounted)
+        .collect()
 }
 
 /// Marathon's `localVolumes` of an instance.
@@ -47,8 +56,15 @@ pub(super) fn kept<'a>(
     changed: impl Iterator<Item = &'a PathId>,
 ) -> Vec<String> {
     let mut names = Vec::new();
+    let mounted = std::cell::LazyCell::new(|| {
+        BTreeSet::from_iter(
+            next.tree().services().values().flat_map(|it| it.spec.mounts()).map(|(name, _)| name),
+        )
+    });
+    let mut unmounted = BTreeSet::new();
     for service in changed.filter_map(|id| view.desired.tree().get(id)) {
         let states = |desired| volumes(desired, &view.actual, service.id(), service.spec.role());
+        unmounted.extend(service.spec.mounts().map(|(name, _)| name).filter(|name| !mounted.contains(name)));
         let is_removed = next.tree().get(service.id()).is_none();
         for ((_, volume, before), (.., after)) in states(&view.desired).into_iter().zip(states(next)) {
             if (is_removed && after != VolumeUse::Wiping)
@@ -58,6 +74,8 @@ pub(super) fn kept<'a>(
             }
         }
     }
+    names.retain(|name| !mounted.contains(name));
+    names.extend(unmounted);
     names
 }
 
@@ -87,8 +105,11 @@ pub(super) fn other_writers(old: &Tree, new: &Tree, access: &Access) -> Vec<Stri
 /// A warning if the definition can split its data or give it two writers, and its author may not expect that.
 pub(super) fn risk(spec: &Spec) -> Option<String> {
     let (id, size) = (spec.id(), spec.instances());
+    if let Some((name, _)) = spec.mounts().find(|(_, mount)| !mount.read_only && size > 1) {
+        return Some(format!("all instances of {id} run on one agent, and write to the same volume {name}"));
+    }
     if spec.is_resident() {
-        let is_split = size > 1 && spec.settings().project.is_some();
+        let is_split = size > 1 && spec.claims().next().is_some() && spec.settings().project.is_some();
         return is_split
             .then(|| format!("each instance of {id} has its own volume, and a new one starts empty"));
     }
@@ -145,7 +166,9 @@ pub(super) async fn route(call: &Call, id: &PathId) -> Reply {
     let numbers = (numbers.ok().filter(|numbers| !numbers.is_empty()))
         .ok_or_else(|| Fault::rule("/instances", "expected a list of instance numbers"))?;
     wipe(call, numbers.iter().map(|number| (id.clone(), *number)).collect()).await?;
-    let wiped = records(&call.view, service).into_iter().filter(|it| numbers.contains(&it.instance));
+    let wiped = records(&call.view, service).into_iter().filter(|it| {
+        numbers.contains(&it.instance) && service.spec.mounts().all(|(name, _)| name != it.name)
+    });
     let wiping = wiped.map(|it| status::Volume { state: VolumeUse::Wiping.into(), ..it });
     ok(&json!({"volumes": Vec::from_iter(wiping)}))
 }
@@ -168,6 +191,18 @@ pub(super) async fn check_move(call: &Call) -> Reply {
             (survey.objection_to_move(volume, agent), survey.images_for(volume))
         }
         None => {
+            let (view, jobs) = (&call.view, call.services.jobs.snapshots.borrow().clone());
+            let group = groups(call, &jobs.jobs)
+                .into_iter()
+                .find(|it| it.volumes(&view.desired, &view.actual).contains_key(volume));
+            if let Some(group) = group {
+                let why = group
+                    .shortage(&agent.free)
+                    .or_else(|| group.members().find_map(|spec| objection(view, spec, 0, agent)));
+                return ok(
+                    &json!({"objection": why, "images": BTreeSet::from_iter(group.members().flat_map(images))}),
+                );
+            }
             let found = Claim::owner(name).and_then(|(id, number)| {
                 let spec =
                     call.view.desired.tree().get(&id).map(|it| &it.spec).filter(|it| it.role() == role)?;
@@ -177,6 +212,22 @@ pub(super) async fn check_move(call: &Call) -> Reply {
         }
     };
     ok(&json!({"objection": objection, "images": images}))
+}
+
+/// The workloads that share volumes, in the roles that the caller may change.
+fn groups<'a>(call: &'a Call, jobs: &'a proffer_jobs::Jobs) -> Vec<Group<'a>> {
+    let is_relevant = |spec: &&Spec| spec.mounts().next().is_some() && call.access.changes(spec.role());
+    let apps = call.view.desired.tree().services().values().map(|it| &it.spec);
+    Group::all(&Vec::from_iter(apps.filter(is_relevant)), &Vec::from_iter(jobs.specs().filter(is_relevant)))
+}
+
+/// `GET volume-groups`: the sets of volumes that must stay on one agent.
+pub(super) fn list_groups(call: &Call) -> Reply {
+    call.only("GET")?;
+    let jobs = call.services.jobs.snapshots.borrow().clone();
+    let names =
+        |group: &Group| Vec::from_iter(group.volumes(&call.view.desired, &call.view.actual).into_keys());
+    ok(&json!({"groups": Vec::from_iter(groups(call, &jobs.jobs).iter().map(names))}))
 }
 
 /// Omits images with a pull secret, which only a task can use.

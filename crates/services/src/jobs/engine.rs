@@ -209,7 +209,8 @@ impl Engine {
         let (answers, ()) = tokio::join!(join_all(sent), calls::decline(&self.term.handle, unused, FILTER));
         for results in answers.into_iter().chain([Ok(invalid)]) {
             for ((name, task), refusal) in results? {
-                let transient = [Cause::InvalidOffer, Cause::AgentUnavailable, Cause::LimitReached];
+                let transient =
+                    [Cause::InvalidOffer, Cause::AgentUnavailable, Cause::LimitReached, Cause::VolumeChanged];
                 if refusal.as_ref().is_some_and(|it| transient.contains(&it.cause)) {
                     continue;
                 }

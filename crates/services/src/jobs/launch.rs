@@ -30,6 +30,11 @@ pub(super) fn answer(wants: &[Want], offers: &[Offer], cluster: &Cluster, gangs:
         agent: it.agent,
         role: it.role.clone(),
         free: pools(&it.resources),
+        volumes: it
+            .resources
+            .volumes()
+            .map(|(name, entry)| (name.to_string(), entry.attribution.is_shared()))
+            .collect(),
     };
     let launches = proffer_jobs::place(wants, &Vec::from_iter(offers.iter().map(free)), cluster, gangs);
     // An offer can be in one call only, and a gang's call has nothing else. What is left out waits for the next offer.

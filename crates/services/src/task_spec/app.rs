@@ -2,9 +2,12 @@
 
 use proffer_marathon::{self as marathon, App, ContainerType, Docker, HealthProtocol, Invalid, Mode};
 use proffer_types::Ranges;
-use proffer_types::container::{Check, HealthCheck, Probe, Rlimit, RlimitValue, Volume, VolumeSource};
+use proffer_types::container::{
+    Check, HealthCheck, Network, Probe, Rlimit, RlimitValue, Volume, VolumeSource,
+};
 use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
-use proffer_types::record::TaskSpec;
+use proffer_types::record::{MountOptions, TaskSpec};
+use proffer_types::volume::{Mount, VolumeName};
 
 use super::{
     Context, argv, burst, check, download, http, linux, ms, set, set_named, set_resources, shell, tcp,
@@ -26,6 +29,12 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
             task.container.secrets.push(context.secret_file(secret, &volume.container_path)?);
         } else if let Some(claim) = app.claim(volume) {
             let mount = context.mount(claim, &volume.container_path, volume.mode == Some(Mode::Rw))?;
+            if claim.is_anonymous() {
+                task.options.mounts.insert(
+                    mount.path.clone(),
+                    MountOptions { copy_from_image: true, ..MountOptions::default() },
+                );
+            }
             task.container.persistent.push(mount);
         } else if let Some(host) = &volume.host_path {
             let (path, source) = (volume.container_path.clone(), VolumeSource::Host(host.clone()));
@@ -33,6 +42,7 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
         }
     }
 
+    mounts(context, &mut task, app)?;
     set_resources(&mut task, "MARATHON_APP", [app.cpus, app.mem, app.disk], app.gpus);
     if !app.labels.settings().plain_env {
         port_variables(context, &mut task);
@@ -49,6 +59,44 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
     super::expose_sandbox(&mut task, !is_docker);
     checks(context, &mut task, app)?;
     Ok(task)
+}
+
+/// Adds the existing volumes.
+fn mounts(context: &Context<'_>, task: &mut TaskSpec, app: &App) -> Result<(), Invalid> {
+    let settings = app.labels.settings();
+    for mount in &settings.mounts {
+        let invalid = |why| Invalid::rule(format!("/labels/{}", mount.label().0), why);
+        let volume: VolumeName = mount
+            .full_name(context.role.as_str())
+            .parse()
+            .map_err(|why| invalid(format!("the volume {why}")))?;
+        if *volume.role() != context.role {
+            return Err(invalid(format!(
+                "tasks of the role {} cannot mount the volume {volume}; use an id in its role",
+                context.role
+            )));
+        }
+        task.container.persistent.push(Mount {
+            volume,
+            path: mount.path.clone(),
+            writable: !mount.read_only,
+        });
+        let options = MountOptions {
+            subpath: mount.subpath.clone(),
+            copy_from_image: mount.copies,
+            ..MountOptions::default()
+        };
+        if options != MountOptions::default() || settings.project.is_some() {
+            task.options.mounts.insert(mount.path.clone(), options);
+        }
+    }
+    Ok(())
+}
+
+/// The words of `exec 'a' 'b'`, which is how a Compose project writes a check that needs no shell.
+fn plain_words(line: &str) -> Option<Vec<String>> {
+    let quoted = line.strip_prefix("exec '")?.strip_suffix('\'')?.replace(r"'\''", "\0");
+    quoted.split("' '").map(|word| (!word.contains('\'')).then(|| word.replace('\0', "'"))).collect()
 }
 
 fn port_variables(context: &Context<'_>, task: &mut TaskSpec) {
@@ -93,6 +141,15 @@ fn parameters(task: &mut TaskSpec, docker: &Docker) -> Result<(), Invalid> {
         task.user = user;
     }
     task.pids_max = options.pids_limit.unwrap_or(0).into();
+    task.options.read_only_root = options.read_only;
+    task.options.extra_hosts = options.extra_hosts;
+    task.options.sysctls.extend(options.sysctls);
+    task.options.architecture = options.architecture.unwrap_or_default().into();
+    if !task.options.sysctls.is_empty() && task.container.network == Network::Host {
+        return Err(invalid(
+            "sysctl: cannot change the host's network; use a bridge or a named network".into(),
+        ));
+    }
     let memory = task.resources.memory_bytes();
     let container = &mut task.container;
     container.hostname = options.hostname.unwrap_or_default();
@@ -109,7 +166,9 @@ fn parameters(task: &mut TaskSpec, docker: &Docker) -> Result<(), Invalid> {
         container.cpuset =
             cpuset(&text).ok_or_else(|| invalid("cpuset-cpus: expected CPUs as in 0-3,6".into()))?;
     }
-    for (path, bytes) in options.tmpfs {
+    for marathon::Tmpfs { path, bytes, mode, uid, gid, noexec } in options.tmpfs {
+        let mount = MountOptions { mode, uid, gid, noexec, ..MountOptions::default() };
+        task.options.mounts.extend((mount != MountOptions::default()).then(|| (path.clone(), mount)));
         let source = VolumeSource::Memory(bytes.unwrap_or(memory));
         container.volumes.push(Volume { path, source, writable: true });
     }
@@ -142,7 +201,15 @@ fn checks(context: &Context<'_>, task: &mut TaskSpec, app: &App) -> Result<(), I
         let port = || port(health.port, health.port_index, &format!("/healthChecks({index})"));
         let probe = match (health.protocol, health.protocol.scheme()) {
             (HealthProtocol::Command, _) => {
-                Probe::Command(shell(health.command.as_ref().map_or("", |command| &command.value)))
+                let line = health.command.as_ref().map_or("", |command| &command.value);
+                Probe::Command(
+                    app.labels
+                        .settings()
+                        .project
+                        .as_ref()
+                        .and_then(|_| plain_words(line))
+                        .unwrap_or_else(|| shell(line)),
+                )
             }
             (_, None) => tcp(port()?),
             (_, scheme) => http(scheme, port()?, health.path.as_deref()),

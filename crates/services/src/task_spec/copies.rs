@@ -15,7 +15,7 @@ const DIRECTORY: &str = ".copies";
 /// A mount there would hide what the agent provides, such as `/etc/resolv.conf`. Their files are mounted one by one.
 const SHARED_DIRS: [&str; 3] = ["/", "/etc", "/mnt"];
 
-/// `task` must be valid, and stays so: what exceeds the limits of a spec remains in the root.
+/// What exceeds the limits of a spec remains in the root.
 pub(super) fn protect(task: TaskSpec, settings: &Settings) -> TaskSpec {
     if task.container.files.is_empty() || task.container.image.is_empty() || settings.project.is_none() {
         return task;

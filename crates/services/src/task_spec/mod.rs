@@ -184,7 +184,10 @@ fn instance(
         ports: bound.collect(),
     };
     match spec {
-        Spec::App(app) => Ok(vec![copies::protect(validated(app::task(&context, app)?)?, spec.settings())]),
+        Spec::App(app) => Ok(vec![validated(copies::protect(app::task(&context, app)?, spec.settings()))?]),
+        Spec::Pod(_) if spec.mounts().next().is_some() => {
+            Err(Invalid::rule("/labels", "only apps and jobs can mount existing volumes"))
+        }
         Spec::Pod(pod) => pod::tasks(&context, pod),
     }
 }
@@ -202,6 +205,13 @@ pub(crate) fn traffic(spec: &Spec) -> discovery::Traffic {
         edge_ports: routed.map(|port| port.container_port).take(discovery::PORTS_MAX).collect(),
         shutdown_delay_ms: spec.settings().shutdown_delay_ms.unwrap_or(default_delay_ms),
     }
+}
+
+/// How many consecutive failures of a health check leave an instance healthy. A Compose project has Docker's default.
+pub(crate) fn tolerated_failures(spec: &Spec) -> u32 {
+    let settings = spec.settings();
+    let default = if settings.project.is_some() { 3 } else { 1 };
+    if spec.has_health_checks() { settings.health_retries.unwrap_or(default) - 1 } else { 0 }
 }
 
 /// The service's named network. The last part of its id is always an alias.

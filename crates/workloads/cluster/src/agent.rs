@@ -34,6 +34,8 @@ pub struct Agent {
     pub reserved: BTreeMap<Holder, Quantities>,
     /// What tasks hold that is not reserved. Preemption may free it.
     pub lent: Quantities,
+    /// The volumes that tasks can mount there now.
+    pub volumes: BTreeSet<String>,
     pub disconnected: bool,
     pub contact: Contact,
     /// Whether it has been disconnected for longer than the masters' timeout.

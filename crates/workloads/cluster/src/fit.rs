@@ -33,6 +33,8 @@ pub enum Short<'a> {
     DynamicPorts,
     /// No disk has room for a new volume.
     Volume(Claim<'a>),
+    /// The agent has no usable volume of this name.
+    Mount(&'a str),
 }
 
 /// The instances per value of a constraint that counts them.
@@ -86,6 +88,8 @@ pub struct Fit<'a> {
     pub wanted: Scalars,
     pub fixed_ports: Vec<u16>,
     pub dynamic_ports: u64,
+    /// The workload whose mounted volumes the agent must have.
+    pub mounts_of: Option<&'a Spec>,
     pub(crate) constraints: &'a [Constraint],
     required: &'a [Requirement],
     spreads: Vec<Spread<'a>>,
@@ -188,6 +192,12 @@ impl<'a> Fit<'a> {
                 shorts.push(Short::Spread(spread.constraint));
             }
         }
+        let absent = self
+            .mounts_of
+            .into_iter()
+            .flat_map(Spec::mounts)
+            .filter(|(name, _)| !agent.volumes.contains(name));
+        shorts.extend(absent.map(|(_, mount)| Short::Mount(&mount.volume)));
         if let Some(known) = &agent.features {
             shorts.extend(self.required.iter().filter_map(|it| match it {
                 Requirement::Feature(name) => (!known.contains(name)).then_some(Short::Feature(name)),

@@ -37,7 +37,12 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(agents: impl IntoIterator<Item = Agent>, mut all: Vec<Volume>) -> Self {
-        let agents = agents.into_iter().map(|agent| (agent.id, Arc::new(agent))).collect();
+        let mut agents = BTreeMap::from_iter(agents.into_iter().map(|agent| (agent.id, Arc::new(agent))));
+        for volume in all.iter().filter(|it| it.is_usable() && !it.moving) {
+            if let Some(agent) = agents.get_mut(&volume.agent) {
+                Arc::make_mut(agent).volumes.insert(volume.name.clone());
+            }
+        }
         let (mut volumes, mut copies) = (BTreeMap::new(), Vec::new());
         all.sort_by_key(|volume| (volume.state, volume.uid));
         for volume in all {

@@ -130,6 +130,7 @@ impl<'a> Misses<'a> {
             Short::Spread(it) => format!("constraint {it}: no further instance on {}", value(it)),
             Short::Feature(name) => format!("the agent lacks the feature {name}"),
             Short::Consent(consent) => format!("the agent does not {}", consent.lack()),
+            Short::Mount(name) => format!("the agent has no usable volume {name}"),
             Short::Unreachable => "the agent is unreachable".into(),
             Short::Maintenance if agent.draining => "the agent is being drained".into(),
             Short::Maintenance => "the agent takes no new tasks".into(),
@@ -179,6 +180,9 @@ impl<'a> Misses<'a> {
             }
             Short::Feature(name) => format!("an agent with the feature {name}"),
             Short::Consent(consent) => format!("an agent that is set up to {}", consent.lack()),
+            Short::Mount(name) => {
+                format!("the volume {name}, which `proffer volume list` must show as READY")
+            }
             Short::Unreachable => format!("the return of {host}"),
             Short::Maintenance => format!("the reactivation of {host}"),
             Short::Unable => format!("a fix for what keeps {host} from starting tasks"),

@@ -113,6 +113,8 @@ impl Actual {
                 state,
                 message: if message.is_empty() { word } else { message },
                 at_ms,
+                has_exited: state == State::Finished
+                    || matches!(reason, Some(Reason::ExitCode | Reason::Signal | Reason::OutOfMemory)),
             }
         });
         if ended {

@@ -106,6 +106,10 @@ pub(crate) struct Assessment<'a> {
     pub members: Vec<Member<'a>>,
     /// Good instances of the target's configuration.
     pub good_new: u32,
+    /// Those of them that have exited, and are not restarted.
+    pub succeeded: u32,
+    /// An instance has failed, and is not restarted.
+    pub has_given_up: bool,
     /// For a per-agent service: how many agents should have an instance.
     pub matching: Option<u32>,
     pub wants: Vec<Want>,
@@ -174,6 +178,8 @@ pub(crate) fn assess_with<'a>(
         mode,
         members: Vec::new(),
         good_new: 0,
+        succeeded: 0,
+        has_given_up: false,
         matching: None,
         wants: Vec::new(),
         delayed: Vec::new(),
@@ -191,6 +197,7 @@ pub(crate) fn assess_with<'a>(
         Some(target) => it.decide(target),
         None => it.number_instances(0),
     }
+    it.honour_exits();
     it.follow_directories(sharing);
     it
 }
@@ -332,7 +339,9 @@ impl<'a> Assessment<'a> {
         }
         // A service that was removed and added again may have had other volumes.
         let stable = (self.desired.stable(self.id)).filter(|it| {
-            it.spec.instances() > 0 && Spec::changed_bindings(&it.spec, &target.spec).is_empty()
+            it.spec.instances() > 0
+                && it.spec.is_resident() == target.spec.is_resident()
+                && Spec::changed_bindings(&it.spec, &target.spec).is_empty()
         });
         let from = self.change.and_then(|(_, change)| self.desired.version(self.id, change.from?));
         let most = stable.into_iter().chain(from).map(|it| it.spec.instances()).fold(size, u32::max);

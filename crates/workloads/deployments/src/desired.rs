@@ -7,6 +7,7 @@ use proffer_marathon::{Edit, Options, PathId, Service, Tree, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::directories::Released;
+use crate::exits::Exits;
 use crate::pinned::Pin;
 use crate::resident::Residency;
 use crate::{AgentId, Change, Deployment, Ended, Failure, InstanceId};
@@ -79,6 +80,8 @@ pub(crate) struct Failures {
     /// The most recent last.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub suspects: Vec<Suspect>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub exits: Option<Exits>,
 }
 
 /// The recent failures of one configuration on one agent.
@@ -215,7 +218,9 @@ impl Desired {
         let failures = same.first().map_or(1, |it| it.failures.saturating_add(1));
         suspects.push(Suspect { config, agent, failures, at_ms });
         suspects.drain(..suspects.len().saturating_sub(SUSPECTS_MAX));
-        Arc::make_mut(&mut self.failures).insert(id, Arc::new(Failures { last: failure, delays, suspects }));
+        let exits = self.exits_after(&failure);
+        Arc::make_mut(&mut self.failures)
+            .insert(id, Arc::new(Failures { last: failure, delays, suspects, exits }));
     }
 
     /// Ends the backoff of a service.
@@ -245,6 +250,7 @@ impl Desired {
             let failures = Arc::make_mut(failures);
             failures.delays.clear();
             failures.suspects.clear();
+            failures.exits = None;
         }
     }
 

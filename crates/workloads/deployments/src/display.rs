@@ -40,8 +40,8 @@ fn status_of(actual: &Actual, service: &Assessment, now: u64) -> Status {
         _ if service.matching == Some(0) && service.target.is_some_and(|it| it.spec.instances() > 0) => {
             Status::Idle
         }
-        _ if service.size() == 0 => Status::Suspended,
-        _ if running >= service.size() => Status::Running,
+        _ if service.size() <= service.succeeded => Status::Suspended,
+        _ if running + service.succeeded >= service.size() => Status::Running,
         _ if service.count(|member| member.is_unknown()) + running >= service.size() => Status::Waiting,
         _ => Status::Deploying,
     }

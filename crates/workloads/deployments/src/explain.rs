@@ -36,6 +36,11 @@ pub(crate) fn scaling(service: &Assessment) -> Option<String> {
         _ if size == 0 => service.desired.size_before_teardown(service.id).map(|count| {
             format!("Suspended by a teardown; resume it with `proffer service scale {} {count}`.", service.id)
         }),
+        _ if service.succeeded > 0 => Some(format!(
+            "{} exited with code 0; `proffer service restart {}` runs it again.",
+            counted(service.succeeded, "instance"),
+            service.id
+        )),
         Some(count) if count > size => {
             Some(format!("One instance per agent, limited to {size} of {count} matching agents."))
         }

@@ -304,4 +304,7 @@ pub struct Failure {
     pub message: String,
     /// When it ended.
     pub at_ms: u64,
+    /// Whether its own process has ended, as opposed to its launch or its node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_exited: bool,
 }

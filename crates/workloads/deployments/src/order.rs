@@ -31,7 +31,7 @@ impl<'a> Dependencies<'a> {
         if service.mode == Mode::Active {
             let running =
                 service.count(|it| it.current && it.is_active() && it.instance.state() == State::Running);
-            self.started.extend((running >= service.size()).then_some(service.id));
+            self.started.extend((running + service.succeeded >= service.size()).then_some(service.id));
             self.at_target.extend(service.is_at_target().then_some(service.id));
         } else if service.mode == Mode::Blocked && target.spec.settings().project.is_some() {
             self.waiting.push((&target.spec, deployment, change));

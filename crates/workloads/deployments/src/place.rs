@@ -108,6 +108,7 @@ impl Slot<'_> {
             let owner = Owner::new(spec, vacancy.number);
             let mut own = spec.claims().filter_map(|claim| actual.volume(&owner, claim));
             own.all(|volume| self.offer.volumes.contains(&volume.name))
+                && spec.mounts().all(|(name, _)| self.offer.volumes.contains(&name))
         };
         let here = (0..vacancies.len())
             .filter(|at| vacancies[*at].home == Some(self.agent.id) && is_here(&vacancies[*at]));
@@ -246,8 +247,9 @@ impl<'a> Placer<'a> {
                 stats.accept(slot.agent.id, now);
             }
             // An instance that has volumes is among those placed already.
-            let is_new =
-                resident.as_ref().is_none_or(|room| room.binding.create.len() == spec.claims().count());
+            let is_new = resident.as_ref().is_none_or(|room| {
+                room.binding.create.len() == spec.claims().count() && spec.mounts().next().is_none()
+            });
             self.launches.push(launch(&want.service, slot, resident, ordinals.next(), actual, now));
             if is_new {
                 fit.add(slot.agent);

@@ -177,6 +177,14 @@ impl<'a> Planner<'a> {
                 self.busy.insert(&deployment.id);
             }
             self.watch_progress(&service);
+            if service.has_given_up {
+                let is_one_role = deployment.changes.values().all(|it| it.role == change.role);
+                let reason = format!(
+                    "has stopped, because {} failed and is not restarted",
+                    if is_one_role { service.id.as_str() } else { "a service" }
+                );
+                self.overdue.entry(&deployment.id).or_insert((reason, false));
+            }
         } else if service.mode == Mode::Held && service.is_at_target() {
             self.next.change_facts(service.id, |facts| facts.release(None));
         }

@@ -59,7 +59,7 @@ impl Rejection {
     pub(crate) fn all_of(shorts: &[Short]) -> Vec<Self> {
         let reason = |short: &Short| match short {
             Short::Role => Self::UnfulfilledRole,
-            Short::Value(_) | Short::Spread(_) | Short::Feature(_) | Short::Consent(_) => {
+            Short::Value(_) | Short::Spread(_) | Short::Feature(_) | Short::Consent(_) | Short::Mount(_) => {
                 Self::UnfulfilledConstraint
             }
             Short::Unreachable | Short::Maintenance | Short::Unable => Self::AgentMaintenance,

@@ -1,7 +1,7 @@
 //! Services with persistent volumes. Their instances have numbers, from which the names of their volumes and the
 //! labels of their reservations follow. Where an instance runs is therefore read from the masters' records.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_marathon::status::Cause;
@@ -22,6 +22,9 @@ pub(crate) struct Residency {
     pub order: Vec<u16>,
     /// The uids of the volumes that a user has wiped, until they are gone.
     pub wiping: BTreeSet<u64>,
+    /// The volumes that have passed to its Compose project, by full name, each with its name there.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub adopted: BTreeMap<String, String>,
 }
 
 impl Residency {
@@ -121,7 +124,7 @@ impl<'a> Assessment<'a> {
             let home = home(self.actual, &service.spec, &owner);
             placed.extend(home.or_else(|| Some(running()?.instance.agent)));
             if !busy.contains(&number) {
-                match self.obstacle(&service.spec, &owner) {
+                match self.obstacle(&service.spec, &owner).or_else(|| self.mount_obstacle(&service.spec)) {
                     Some(obstacle) => self.residents.obstacles.push(obstacle),
                     None => vacancies.push(Vacancy { number, home }),
                 }
@@ -145,7 +148,14 @@ impl<'a> Assessment<'a> {
     fn stop_residents(&mut self, spec: &Spec) {
         let (mut old, mut counts) = (Vec::new(), Counts::default());
         for member in &self.members {
-            if !member.instance.id.number().is_some_and(|number| self.residents.attached.contains(&number)) {
+            // An instance from before the service had volumes is upgraded in turn, unless it shares a host directory with the new ones.
+            let is_upgraded = !member.ending && !spec.is_pinned();
+            if !member
+                .instance
+                .id
+                .number()
+                .map_or(is_upgraded, |number| self.residents.attached.contains(&number))
+            {
                 self.victims.extend((!member.ending).then_some(member.instance.id.uuid));
             } else if member.ending {
                 counts.ending += 1;
@@ -164,12 +174,16 @@ impl<'a> Assessment<'a> {
 
     fn obstacle(&self, spec: &Spec, owner: &Owner) -> Option<Obstacle> {
         let (id, number, facts) = (self.id, owner.number, &self.residents.facts);
-        let wipe = format!("`proffer service wipe {id} {number}` to discard its data and start empty");
+
         let home = home(self.actual, spec, owner);
-        spec.claims().filter_map(|claim| self.actual.volume(owner, claim)).find_map(|volume| {
+        volumes_of(self.actual, spec, owner).find_map(|volume| {
             let (name, agent) = (&volume.name, self.actual.agent(volume.agent));
             let restore = format!("`proffer volume restore {name} FILE`");
             let destroy = format!("`proffer volume destroy {name}` to start empty");
+            let wipe = match spec.mounts().any(|(mounted, _)| mounted == *name) {
+                true => destroy.clone(),
+                false => format!("`proffer service wipe {id} {number}` to discard its data and start empty"),
+            };
             let (cause, state, help) = match volume.state {
                 VolumeState::Unclaimed => (
                     Cause::Volume,
@@ -231,12 +245,23 @@ impl<'a> Assessment<'a> {
 
 /// The agent of an instance's first volume.
 pub(crate) fn home(actual: &Actual, spec: &Spec, owner: &Owner) -> Option<AgentId> {
-    spec.claims().find_map(|claim| actual.volume(owner, claim)).map(|volume| volume.agent)
+    volumes_of(actual, spec, owner).next().map(|volume| volume.agent)
+}
+
+/// Those of an instance's volumes that exist: the mounted ones, and then its own.
+pub(crate) fn volumes_of<'a>(
+    actual: &'a Actual,
+    spec: &Spec,
+    owner: &Owner,
+) -> impl Iterator<Item = &'a Volume> {
+    let mounted = spec.mounts().filter_map(|(name, _)| actual.cluster.volumes.get(&name));
+    mounted.chain(spec.claims().filter_map(|claim| actual.volume(owner, claim)))
 }
 
 impl Desired {
     pub(crate) fn residency(&self, id: &PathId) -> &Residency {
-        static NONE: Residency = Residency { order: Vec::new(), wiping: BTreeSet::new() };
+        static NONE: Residency =
+            Residency { order: Vec::new(), wiping: BTreeSet::new(), adopted: BTreeMap::new() };
         self.facts.get(id).map_or(&NONE, |facts| &facts.residency)
     }
 
@@ -264,7 +289,17 @@ impl Desired {
         for &number in numbers {
             let own =
                 actual.volumes(id).filter(|(owner, _)| owner.number == number && owner.role.as_str() == role);
-            let own: Vec<&Volume> = own.map(|(_, volume)| volume).collect();
+            let own: Vec<&Volume> = own
+                .map(|(_, volume)| volume)
+                .filter(|it| !residency.adopted.contains_key(&it.name))
+                .collect();
+            if let Some((name, _)) =
+                self.tree.get(id).and_then(|it| it.spec.mounts().next()).filter(|_| own.is_empty())
+            {
+                return Err(format!(
+                    "the volumes of {id} are not an instance's own; stop their users, and run `proffer volume destroy {name}`"
+                ));
+            }
             if own.is_empty() {
                 return Err(format!(
                     "instance {number} of {id} has no volume; `proffer service show {id}` lists them"
@@ -315,6 +350,8 @@ pub fn volumes<'a>(
             state => state.name(),
         }
     };
-    let own = actual.volumes(id).filter(|(owner, _)| owner.role.as_str() == role);
+    let own = actual
+        .volumes(id)
+        .filter(|(owner, it)| owner.role.as_str() == role && !facts.adopted.contains_key(&it.name));
     own.map(|(owner, volume)| (owner, volume, state(owner, volume))).collect()
 }

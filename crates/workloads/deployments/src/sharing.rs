@@ -44,7 +44,7 @@ pub struct Sharing {
 }
 
 /// The representative of `at` in a union-find forest.
-fn root(parents: &mut [usize], mut at: usize) -> usize {
+pub(crate) fn root(parents: &mut [usize], mut at: usize) -> usize {
     while parents[at] != at {
         parents[at] = parents[parents[at]];
         at = parents[at];
@@ -67,7 +67,8 @@ fn homes(spec: &Spec, desired: &Desired, actual: &Actual) -> BTreeSet<Pin> {
         BTreeSet::from_iter(pins.take(spec.instances().max(1) as usize).map(|it| it.refreshed(actual)));
     if homes.is_empty() {
         let volumes = actual.volumes(spec.id()).filter(|_| spec.is_resident()).map(|(_, it)| it.agent);
-        let agents = volumes.chain(actual.instances(spec.id()).map(|it| it.agent));
+        let mounted = spec.mounts().filter_map(|(name, _)| Some(actual.cluster.volumes.get(&name)?.agent));
+        let agents = volumes.chain(mounted).chain(actual.instances(spec.id()).map(|it| it.agent));
         homes.extend(agents.filter_map(|id| actual.agent(id)).map(Pin::on).filter(|pin| pin.suits(spec)));
     }
     homes

@@ -298,6 +298,9 @@ impl Definition {
 
     /// What one attempt needs of an agent.
     pub(crate) fn fit(&self) -> Option<Fit<'_>> {
-        Some(Fit::of(&self.meaning().ok()?.0, &self.features))
+        let spec = &self.meaning().ok()?.0;
+        let mut fit = Fit::of(spec, &self.features);
+        fit.mounts_of = Some(spec);
+        Some(fit)
     }
 }

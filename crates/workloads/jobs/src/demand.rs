@@ -96,6 +96,11 @@ impl Definition {
     /// Equal for definitions that fit on the same offers.
     fn needs(&self) -> Option<impl PartialEq> {
         let (spec, _) = self.meaning().ok()?;
-        Some((proffer_cluster::scalars(spec.resources()), spec.constraints(), &self.features))
+        Some((
+            proffer_cluster::scalars(spec.resources()),
+            spec.constraints(),
+            &self.features,
+            &spec.settings().mounts,
+        ))
     }
 }

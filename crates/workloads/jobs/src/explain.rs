@@ -12,7 +12,10 @@ use crate::{Definition, Entry, Layout, Report, Run};
 pub fn fit_warning(definition: &Definition, cluster: &Cluster) -> Option<String> {
     let layout = definition.policy().layout;
     let together = if layout.is_gang() { layout.size() } else { 1 };
-    definition.fit()?.ever(&definition.job.id, together.into(), cluster).err()
+    let mut fit = definition.fit()?;
+    // A volume that was just created is not listed yet.
+    fit.mounts_of = None;
+    fit.ever(&definition.job.id, together.into(), cluster).err()
 }
 
 impl Report<'_> {

@@ -1,5 +1,6 @@
 //! What stored runs want launched and killed, and on which offers.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_cluster::{Agent, AgentId, Cluster, Fit, Pools, Usable, quantities};
@@ -22,6 +23,8 @@ pub struct Offer {
     pub agent: AgentId,
     pub role: Role,
     pub free: Pools,
+    /// Its volumes, each with whether several tasks can mount it.
+    pub volumes: BTreeMap<String, bool>,
 }
 
 /// One attempt on one offer.
@@ -99,6 +102,8 @@ pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster, first: &[TaskN
         _ => 2,
     });
     let mut launches = Vec::new();
+    // The exclusive volumes of these launches.
+    let mut taken = BTreeSet::new();
     for (at, want) in order {
         let Some(fit) = want.definition.fit().filter(|_| !stock.is_empty()) else { continue };
         let is_gang = want.run.layout.is_gang();
@@ -114,8 +119,19 @@ pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster, first: &[TaskN
             }
         }
         let may_spill = spill > 0;
+        let mounted =
+            Vec::from_iter(fit.mounts_of.iter().flat_map(|spec| spec.mounts()).map(|(name, _)| name));
+        let exclusive = Vec::from_iter(
+            mounted.iter().filter(|name| offers.iter().any(|it| it.volumes.get(*name) == Some(&false))),
+        );
+        if exclusive.iter().any(|name| taken.contains(*name)) {
+            continue;
+        }
+        let most = if exclusive.is_empty() { want.indexes.len() } else { 1 };
         let is_own = |(offer, agent, _): &&mut (usize, &Agent, Pools)| {
-            offers[*offer].role == want.definition.role && (may_spill || !fit.wastes_gpus(agent))
+            offers[*offer].role == want.definition.role
+                && mounted.iter().all(|name| offers[*offer].volumes.contains_key(name))
+                && (may_spill || !fit.wastes_gpus(agent))
         };
         if is_gang {
             let leader = stock.iter_mut().filter(is_own).find_map(|(offer, agent, free)| {
@@ -132,10 +148,10 @@ pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster, first: &[TaskN
         for (offer, agent, free) in stock.iter_mut().filter(is_own) {
             let is_wasteful = fit.wastes_gpus(agent);
             let room = std::iter::from_fn(|| Some((*offer, *agent, take(&fit, agent, free)?)));
-            let (had, missing) = (placed.len(), want.indexes.len() - placed.len());
+            let (had, missing) = (placed.len(), most - placed.len());
             placed.extend(room.take(if is_wasteful { missing.min(spill) } else { missing }));
             spill -= if is_wasteful { placed.len() - had } else { 0 };
-            if placed.len() == want.indexes.len() {
+            if placed.len() == most {
                 break;
             }
         }
@@ -143,6 +159,7 @@ pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster, first: &[TaskN
             stock = before;
             continue;
         }
+        taken.extend(exclusive.into_iter().filter(|_| !placed.is_empty()).cloned());
         let hosts =
             Vec::from_iter(placed.iter().filter(|_| is_gang).map(|(_, agent, _)| agent.address.as_str()));
         for ((offer, _, resources), index) in placed.into_iter().zip(&want.indexes) {

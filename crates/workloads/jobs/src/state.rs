@@ -140,6 +140,11 @@ impl Entry {
 }
 
 impl Jobs {
+    /// Each job as an app.
+    pub fn specs(&self) -> impl Iterator<Item = &proffer_marathon::Spec> {
+        self.all().filter_map(|entry| Some(&entry.record.definition.meaning().ok()?.0))
+    }
+
     pub fn new(zones: Zones) -> Self {
         Self { entries: OrdMap::new(), zones }
     }

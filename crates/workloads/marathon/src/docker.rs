@@ -3,7 +3,7 @@
 use crate::invalid::quote;
 use crate::{Docker, Parameter};
 
-const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs, shm-size, device, cap-add, cap-drop and pid";
+const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, sysctl and platform";
 const ULIMITS: [&str; 8] = ["core", "cpu", "data", "fsize", "memlock", "nofile", "nproc", "stack"];
 const SIGNALS: [(&str, u32); 9] = [
     ("HUP", 1),
@@ -40,8 +40,8 @@ pub struct DockerOptions {
     pub pids_limit: Option<u32>,
     /// `cpuset-cpus`, as in `0-3,6`.
     pub cpuset: Option<String>,
-    /// `tmpfs`: the path, and the size in bytes if one is given.
-    pub tmpfs: Vec<(String, Option<u64>)>,
+    /// `tmpfs`.
+    pub tmpfs: Vec<Tmpfs>,
     /// `shm-size`, in bytes.
     pub shm_bytes: Option<u64>,
     /// `device`, as given.
@@ -52,6 +52,31 @@ pub struct DockerOptions {
     pub cap_drop: Vec<String>,
     /// `pid` is `host`.
     pub host_pid: bool,
+    /// `read-only`.
+    pub read_only: bool,
+    /// `add-host`: names and addresses.
+    pub extra_hosts: Vec<(String, String)>,
+    /// `sysctl`: names and values.
+    pub sysctls: Vec<(String, String)>,
+    /// The CPU architecture of `platform`.
+    pub architecture: Option<&'static str>,
+}
+
+/// A directory in memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tmpfs {
+    /// In the container.
+    pub path: String,
+    /// `size`.
+    pub bytes: Option<u64>,
+    /// `mode`.
+    pub mode: Option<u32>,
+    /// `uid`.
+    pub uid: u32,
+    /// `gid`.
+    pub gid: u32,
+    /// `noexec`.
+    pub noexec: bool,
 }
 
 /// A resource limit of the container's processes. `u64::MAX` is unlimited.
@@ -105,6 +130,22 @@ impl DockerOptions {
             "device" => self.devices.push(value.clone()),
             "cap-add" => self.cap_add.push(value.clone()),
             "cap-drop" => self.cap_drop.push(value.clone()),
+            "read-only" => {
+                self.read_only = value.is_empty() || value.parse().map_err(|_| expected("true or false"))?
+            }
+            "add-host" => {
+                let (name, address) = value.split_once(['=', ':']).ok_or_else(|| expected("NAME:ADDRESS"))?;
+                self.extra_hosts.push((name.trim().into(), address.trim().trim_matches(['[', ']']).into()));
+            }
+            "sysctl" => self.sysctls.push(pair.ok_or_else(|| expected("NAME=VALUE"))?),
+            "platform" => {
+                self.architecture = match value.trim_start_matches("linux/") {
+                    "linux" => None,
+                    "amd64" | "x86_64" => Some("amd64"),
+                    "arm64" | "arm64/v8" | "aarch64" => Some("arm64"),
+                    _ => return Err(expected("linux/amd64 or linux/arm64")),
+                };
+            }
             "pid" if value == "host" => self.host_pid = true,
             "pid" => return Err(expected("host")),
             "ulimit" => self.ulimits.push(ulimit(value).ok_or_else(|| {
@@ -118,7 +159,10 @@ impl DockerOptions {
                 let limit = value.parse().ok().filter(|limit| *limit > 0);
                 self.pids_limit = Some(limit.ok_or_else(|| expected("a positive number"))?);
             }
-            "tmpfs" => self.tmpfs.push(tmpfs(value).ok_or_else(|| expected("/PATH or /PATH:size=64m"))?),
+            "tmpfs" => self.tmpfs.push(
+                tmpfs(value)
+                    .ok_or_else(|| expected("/PATH or /PATH:size=64m,mode=1777,uid=0,gid=0,noexec"))?,
+            ),
             "shm-size" => {
                 self.shm_bytes = Some(size_bytes(value).ok_or_else(|| expected("a size such as 64m"))?)
             }
@@ -145,18 +189,22 @@ fn signal(text: &str) -> Option<u32> {
     named.map(|(_, number)| *number).or_else(|| text.parse().ok()).filter(|number| (1..=64).contains(number))
 }
 
-fn tmpfs(text: &str) -> Option<(String, Option<u64>)> {
+fn tmpfs(text: &str) -> Option<Tmpfs> {
     let (path, options) = text.split_once(':').unwrap_or((text, ""));
-    let mut size = None;
+    let mut tmpfs = Tmpfs { path: path.into(), ..Tmpfs::default() };
     for option in options.split(',') {
-        match option.strip_prefix("size=") {
-            Some(text) => size = Some(size_bytes(text)?),
+        match option.split_once('=') {
+            Some(("size", text)) => tmpfs.bytes = Some(size_bytes(text)?),
+            Some(("mode", text)) => tmpfs.mode = Some(u32::from_str_radix(text, 8).ok()?),
+            Some(("uid", text)) => tmpfs.uid = text.parse().ok()?,
+            Some(("gid", text)) => tmpfs.gid = text.parse().ok()?,
+            None if matches!(option, "exec" | "noexec") => tmpfs.noexec = option == "noexec",
             // Every memory volume is mounted like this.
-            None if matches!(option, "" | "rw" | "nosuid" | "nodev") => {}
-            None => return None,
+            None if matches!(option, "" | "rw" | "nosuid" | "nodev" | "relatime") => {}
+            _ => return None,
         }
     }
-    path.starts_with('/').then(|| (path.into(), size))
+    path.starts_with('/').then_some(tmpfs)
 }
 
 /// Docker's sizes are binary, whether written `64m`, `64MB` or `64MiB`.

@@ -436,7 +436,9 @@ fn fill_app(app: &mut App, input: &Input) {
     unset_if_empty(&mut app.user);
     app.accepted_resource_roles.take_if(|roles| roles.is_empty());
     input.reset_foreign_role(&mut app.role);
-    if app.volumes().iter().any(|volume| volume.persistent.is_some()) {
+    if app.volumes().iter().any(|volume| volume.persistent.is_some())
+        || !app.labels.settings().mounts.is_empty()
+    {
         input.fill_resident(
             ("/upgradeStrategy", &mut app.upgrade_strategy),
             ("/unreachableStrategy", &mut app.unreachable_strategy),

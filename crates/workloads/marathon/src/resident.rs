@@ -8,6 +8,8 @@ use crate::{Constraint, Decimal, PathId, Spec, UpgradeStrategy};
 pub(crate) const UPGRADE: UpgradeStrategy =
     UpgradeStrategy { minimum_health_capacity: Decimal::milli(500), maximum_over_capacity: Decimal::ZERO };
 
+const ANONYMOUS_PREFIX: &str = "anonymous--";
+
 /// The components of a path.
 pub(crate) fn parts(path: &str) -> impl Iterator<Item = &str> {
     path.split('/').filter(|part| !matches!(*part, "" | "."))
@@ -38,7 +40,7 @@ pub struct Persistent {
     /// Kept, without effect: a volume never takes more than `size`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_size: Option<u64>,
-    /// Never set in a valid definition.
+    /// Only [`Claim::ANONYMOUS`] is valid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile_name: Option<String>,
     /// Rules about the name of the extra disk, which is the field `path`.
@@ -56,6 +58,19 @@ pub struct Claim<'a> {
 }
 
 impl Claim<'_> {
+    /// The profile of a volume that starts with the image's files and grows with its use, as Docker's anonymous ones do.
+    pub const ANONYMOUS: &'static str = "anonymous";
+
+    /// Whether it has that profile.
+    pub fn is_anonymous(&self) -> bool {
+        self.persistent.profile_name.as_deref() == Some(Self::ANONYMOUS)
+    }
+
+    /// Whether a [name](Self::name) is that of such a volume.
+    pub fn is_anonymous_name(name: &str) -> bool {
+        name.rsplit('.').next().is_some_and(|key| key.starts_with(ANONYMOUS_PREFIX))
+    }
+
     /// The size.
     pub fn bytes(&self) -> u64 {
         self.persistent.size.saturating_mul(1 << 20)
@@ -73,7 +88,8 @@ impl Claim<'_> {
     pub fn name(&self, service: &PathId, number: u16) -> String {
         let is_kept = |c: char| c.is_ascii_alphanumeric() || c == '_';
         let key = Vec::from_iter(parts(self.path)).join("-").replace(|c| !is_kept(c), "-");
-        format!("{}.{number}.{key}", service.safe())
+        let prefix = if self.is_anonymous() { ANONYMOUS_PREFIX } else { "" };
+        format!("{}.{number}.{prefix}{key}", service.safe())
     }
 
     /// The service and the instance number in a [name](Self::name).
@@ -98,7 +114,7 @@ impl Spec {
 
     /// Whether it has persistent volumes.
     pub fn is_resident(&self) -> bool {
-        self.claims().next().is_some()
+        self.claims().next().is_some() || !self.settings().mounts.is_empty()
     }
 
     /// Whether several containers of a pod mount the volume, which must then be a shared one.
@@ -111,7 +127,20 @@ impl Spec {
     ///
     /// CPUs and memory may change: the planner stops an instance only if its agent has room for more.
     pub fn changed_bindings(old: &Spec, new: &Spec) -> Vec<&'static str> {
-        if !old.is_resident() && !new.is_resident() {
+        // Mounted and anonymous volumes come and go. A project's earlier claims become mounts.
+        let has_fixed = |spec: &Spec| spec.claims().any(|claim| !claim.is_anonymous());
+        let in_project = old.settings().project.is_some() && new.settings().project.is_some();
+        // The CLI of release 0.4 would replace a project's volumes by empty ones.
+        let is_mounted = |claim: Claim| {
+            claim.is_anonymous()
+                || old.settings().mounts.iter().any(|it| it.volume == claim.name(new.id(), 0))
+        };
+        let is_bound = if in_project {
+            has_fixed(new) && !new.claims().all(is_mounted)
+        } else {
+            has_fixed(old) || has_fixed(new)
+        };
+        if !is_bound && (old.role() == new.role() || !old.is_resident()) {
             return Vec::new();
         }
         let path = |of_app, of_pod| if new.as_app().is_some() { of_app } else { of_pod };

@@ -278,7 +278,14 @@ mod tests {
         let options = image.docker().unwrap().options();
         assert_eq!(
             (options.workdir, options.tmpfs),
-            (Some("/srv".into()), vec![("/cache".into(), Some(1 << 20))])
+            (
+                Some("/srv".into()),
+                vec![proffer_marathon::Tmpfs {
+                    path: "/cache".into(),
+                    bytes: Some(1 << 20),
+                    ..Default::default()
+                }]
+            )
         );
         let volume = &image.volumes()[0];
         assert_eq!(

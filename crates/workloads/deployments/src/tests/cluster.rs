@@ -329,6 +329,9 @@ impl Cluster {
                 .any(|it| *it == number);
             floor = if is_attached { floor.min(size - 1) } else { 0 };
         }
+        if spec.is_resident() {
+            floor = floor.min(size.saturating_sub(1));
+        }
         if spec.is_pinned() {
             let pins = assess(&self.desired, &self.actual, &stopped.service, self.now).pins.len() as u64;
             floor = if pins > size { 0 } else { floor.min(size.saturating_sub(1)) };
@@ -411,7 +414,7 @@ impl Cluster {
             let old = records
                 .iter()
                 .any(|it| it.is_good() && it.service.last_config_change_at != service.last_config_change_at);
-            if good.count() < size || old {
+            if good.count() + (self.desired.exited(id).0 as usize) < size || old {
                 let why = explain(&self.desired, &self.actual, id, self.now);
                 assert_ne!(why.cause, Cause::None, "property 5: {id} waits without a cause");
                 assert_ne!(why.cause, Cause::NoOffers, "property 8: {id} has left an offer unused: {why:?}");

@@ -5,6 +5,7 @@ mod deployments;
 mod failures;
 mod pinned;
 mod placement;
+mod projects;
 mod properties;
 mod resident;
 mod sharing;

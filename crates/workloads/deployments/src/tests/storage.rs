@@ -14,9 +14,8 @@ impl Cluster {
     }
 
     fn is_used(&self, volume: &Volume) -> bool {
-        let (service, number) =
-            proffer_marathon::Claim::owner(volume.name.split_once('/').unwrap().1).unwrap();
-        self.has_task(volume.agent, &service, number)
+        let owner = proffer_marathon::Claim::owner(volume.name.split_once('/').unwrap().1);
+        owner.is_some_and(|(service, number)| self.has_task(volume.agent, &service, number))
     }
 
     pub(super) fn offered(&self, agent: AgentId) -> BTreeSet<String> {
@@ -34,6 +33,17 @@ impl Cluster {
             let volume = self.masters.volumes.values().find(|it| it.name == name).unwrap();
             assert_eq!((volume.agent, volume.state), (agent, VolumeState::Ready), "{name}");
             assert!(!self.is_used(volume) && !self.wiped.contains(&volume.uid), "{name} is not free");
+        }
+        for (name, _) in spec.mounts() {
+            assert_eq!(self.masters.volumes[&name].agent, agent, "{name}");
+            let mounts = |spec: &proffer_marathon::Spec| spec.mounts().any(|(own, _)| own == name);
+            for other in self.tasks.values().filter(|it| mounts(&it.service.spec)).map(|it| it.service.id()) {
+                assert!(
+                    self.desired.tree().get(other).is_some(),
+                    "{} starts on {name} beside the removed {other}",
+                    spec.id()
+                );
+            }
         }
         let key = (agent, owner.holder());
         let former = self.masters.reserved.remove(&key);

@@ -192,8 +192,12 @@ impl World {
     fn launch(&mut self) -> Option<bool> {
         let (cluster, wants) = (self.cluster(), wants(&self.jobs, &self.tasks, self.now));
         let role = Role::new("jobs").unwrap();
-        let offers =
-            cluster.agents().map(|it| Offer { agent: it.id, role: role.clone(), free: it.free.clone() });
+        let offers = cluster.agents().map(|it| Offer {
+            agent: it.id,
+            role: role.clone(),
+            free: it.free.clone(),
+            volumes: Default::default(),
+        });
         let offers = Vec::from_iter(offers);
         let launches = place(&wants, &offers, &cluster, &wishes(&wants, &cluster, self.now).gangs);
         for accept in launches.chunk_by(|one, next| one.want == next.want) {

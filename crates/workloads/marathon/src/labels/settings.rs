@@ -3,7 +3,7 @@
 use super::{problem, table as key};
 use crate::invalid::quote;
 use crate::validate::is_single_instance;
-use crate::{Autoscale, Decimal, DeployPolicy, Labels, Problem, Sizing, duration_ms, limits};
+use crate::{Autoscale, Decimal, DeployPolicy, Labels, Problem, Sizing, VolumeMount, duration_ms, limits};
 
 const SHUTDOWN_DELAY_MAX_MS: u64 = 300_000;
 const DEFAULT_WINDOW_MS: u64 = 300_000;
@@ -25,6 +25,12 @@ pub struct Settings {
     pub shutdown_delay_ms: Option<u64>,
     /// The ids of the dependencies whose checks it does not wait for.
     pub after_start: Vec<String>,
+    /// Existing persistent volumes.
+    pub mounts: Vec<VolumeMount>,
+    /// How often an instance is restarted after a failure. With `Some`, one that succeeds is not restarted.
+    pub restarts: Option<u32>,
+    /// The consecutive failures that make an instance unhealthy.
+    pub health_retries: Option<u32>,
     pub(crate) pinned: Option<bool>,
     pub(crate) sizing: Sizing,
     pub(crate) deploy: DeployPolicy,
@@ -37,7 +43,20 @@ impl Settings {
             list.split(',').map(|name| name.trim().to_ascii_lowercase()).filter(|it| !it.is_empty()).collect()
         };
         let dirs = labels.get(key::COPIED_DIRS).and_then(|list| serde_json::from_str(list).ok());
+        let mounts = labels.keys().filter_map(|name| {
+            let path = name.strip_prefix(key::VOLUME)?;
+            reader.read(name, VolumeMount::FORM, |_| VolumeMount::parse(path, &labels[name]))
+        });
         let settings = Self {
+            mounts: mounts.collect(),
+            restarts: reader.read(key::RESTART, "no, on-failure or on-failure:N", |text| match text {
+                "no" => Some(0),
+                "on-failure" | "on-failure:0" => Some(u32::MAX),
+                _ => text.strip_prefix("on-failure:")?.parse().ok(),
+            }),
+            health_retries: reader.read(key::HEALTH_RETRIES, "a positive number", |text| {
+                text.parse().ok().filter(|it| *it > 0)
+            }),
             copied_dirs: dirs.unwrap_or_default(),
             aliases: labels.get(key::ALIASES).map(names),
             after_start: labels.get(key::AFTER_START).map(names).unwrap_or_default(),

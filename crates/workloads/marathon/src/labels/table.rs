@@ -63,6 +63,14 @@ table! {
     /// In a Compose project: the directories that consist of such files, as a JSON list of paths.
     /// The CLI of 0.4 omits it for the same project, so a change only applies from the next launch.
     COPIED_DIRS = "PROFFER_COPIED_DIRS": Tasks, KeepsRunning, Viewers, AsField;
+    /// Followed by a path: an existing persistent volume to mount there.
+    VOLUME = "PROFFER_VOLUME:": Tasks, Restarts, Viewers, AsLabel;
+    /// In a Compose project: a digest of the secrets and uploaded files, so that their change is deployed.
+    CONTENT = "PROFFER_CONTENT": Tasks, Restarts, Editors, AsField;
+    /// `no` or `on-failure[:N]`: when an instance that exits is replaced.
+    RESTART = "PROFFER_RESTART": Services, KeepsRunning, Viewers, AsLabel;
+    /// The consecutive failures of a health check that make an instance unhealthy.
+    HEALTH_RETRIES = "PROFFER_HEALTH_RETRIES": Services, Restarts, Viewers, AsLabel;
     /// Bare names in the named network, separated by commas.
     ALIASES = "PROFFER_ALIASES": Tasks, Restarts, Viewers, AsField;
     /// `true` leaves out `HOST` and `PORT`, which many images take for the address to listen on.

@@ -227,7 +227,7 @@ fn docker_parameters_and_deployment_labels_are_parsed() {
         shm_bytes: Some(3 << 29),
         ulimits: vec![Ulimit { name: "nofile".into(), soft: 5, hard: u64::MAX }],
         stop_signal: Some(2),
-        tmpfs: vec![("/t".into(), Some(2048))],
+        tmpfs: vec![crate::Tmpfs { path: "/t".into(), bytes: Some(2048), ..Default::default() }],
         env: vec![("A".into(), "b=c".into())],
         user: Some("1:2".into()),
         ..DockerOptions::default()

@@ -40,7 +40,9 @@ pub(crate) fn app(app: &App, prefix: &str, warnings: &Warnings) -> Result<(), In
     );
     rules.range("/taskKillGracePeriodSeconds", app.task_kill_grace_period_seconds.unwrap_or(0), 0, DAY);
     rules.app_container(app);
-    if app.volumes().iter().any(|volume| volume.persistent.is_some()) {
+    if app.volumes().iter().any(|volume| volume.persistent.is_some())
+        || !app.labels.settings().mounts.is_empty()
+    {
         rules.resident(
             &app.labels,
             ("/upgradeStrategy", app.upgrade_strategy),

@@ -27,7 +27,7 @@ impl Rules<'_> {
         let (at, volume) = (format!("{at}/persistent"), claim.persistent);
         self.range(&format!("{at}/size"), volume.size, 1, u32::MAX.into());
         self.require(
-            volume.profile_name.is_none(),
+            volume.profile_name.is_none() || claim.is_anonymous(),
             &format!("{at}/profileName"),
             r#"disk profiles are not supported; select a disk with "type": "path" and a constraint"#,
         );

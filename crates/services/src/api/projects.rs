@@ -1,0 +1,155 @@
+//! `/proffer/v1/projects`: what the CLI asks before it deploys a Compose project. A team may not list the agents itself.
+
+use std::time::Duration;
+
+use proffer_client::volumes::Volume;
+use proffer_cluster::{AgentState, Fit, Requirement};
+use proffer_deployments::project::Project;
+use proffer_deployments::{Actual, Group};
+use proffer_jobs::{Definition, Zones, parse_job};
+use proffer_marathon::project::{ImageFacts, StorageRequest};
+use proffer_marathon::{PathId, Spec, parse_app};
+use proffer_types::{Role, features, level};
+use tokio::time::timeout;
+
+use super::call::{Call, split_verb};
+use super::fault::{Fault, Reply, ok};
+use crate::task_spec;
+
+/// Agents can differ in their credentials, mirrors and cached images.
+const INSPECTING_AGENTS: usize = 3;
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(9);
+
+pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
+    let (group, verb) = split_verb(path)?;
+    let role = Role::new(group.segments().next().unwrap_or_default()).map_err(|_| call.no_route())?;
+    call.access.require(role.as_str())?;
+    match (call.method(), verb.as_slice()) {
+        ("GET", ["survey"]) => {
+            ok(&Project { group: &group, desired: &call.view.desired, actual: &observe(call).await?.0 }
+                .survey())
+        }
+        ("POST", ["image"]) => image(call, &group, &role).await,
+        ("POST", ["storage"]) => storage(call, group, &role).await,
+        _ => Err(call.no_route()),
+    }
+}
+
+/// The loop's own list lacks the volumes of the last seconds.
+async fn observe(call: &Call) -> Result<(Actual, Vec<Volume>), Fault> {
+    let (cluster, rows) = Box::pin(crate::observe::list(&call.services.jobs.admin))
+        .await
+        .map_err(|error| Fault::new(503, error))?;
+    let mut actual = call.view.actual.clone();
+    actual.observe(cluster);
+    Ok((actual, rows))
+}
+
+async fn is_upgraded(call: &Call) -> Result<bool, Fault> {
+    Ok(call.services.jobs.admin.cluster_version().await.map_err(|error| Fault::new(503, error))?
+        >= level::V0_5)
+}
+
+/// The body is an app. Responds with what its image declares, or with null if no agent can be asked.
+async fn image(call: &Call, group: &PathId, role: &Role) -> Reply {
+    let spec = Spec::from(parse_app(&call.body()?, group)?.0);
+    let image = spec.as_app().and_then(|app| app.docker()).map_or("", |docker| &docker.image);
+    let (actual, needs) = (observe(call).await?.0, [Requirement::feature(features::RUN_OPTIONS)]);
+    let can_inspect = Fit::new([0; 4], 0, &[], &needs);
+    let mut agents = Vec::from_iter(
+        actual.agents().filter(|it| it.state() != AgentState::Away && can_inspect.violations(it).is_empty()),
+    );
+    if agents.is_empty() || !is_upgraded(call).await? {
+        return ok(&None::<ImageFacts>);
+    }
+    let required = task_spec::features(&spec);
+    let fit = Fit::of(&spec, &required);
+    agents.sort_by_cached_key(|agent| {
+        (!actual.instances(spec.id()).any(|it| it.agent == agent.id), fit.lacks(agent, &agent.total).len())
+    });
+    let (admin, mut first_error) = (call.services.jobs.admin.clone().with_deadline(INSPECTION_TIMEOUT), None);
+    for agent in agents.into_iter().take(INSPECTING_AGENTS) {
+        let why = match timeout(INSPECTION_TIMEOUT, admin.inspect_image(agent.id, image, role.as_str())).await
+        {
+            Ok(Ok(found)) => {
+                let health_check = serde_json::from_str(&found.health_check).unwrap_or_default();
+                return ok(&ImageFacts { volumes: found.volumes, health_check, rlimits: found.rlimits });
+            }
+            Ok(Err(error)) => error.refused().map_or_else(|| error.to_string(), |it| it.message.clone()),
+            Err(_) => "its registry does not respond".into(),
+        };
+        first_error.get_or_insert_with(|| format!("{} cannot read the image {image}: {why}", agent.host));
+    }
+    Err(Fault::new(409, first_error.unwrap_or_default()))
+}
+
+/// Plans the volumes. With `?adopt=true`, also stores which volumes of release 0.4 the project's names stand for.
+async fn storage(call: &Call, group: PathId, role: &Role) -> Reply {
+    let request: StorageRequest =
+        serde_json::from_value(call.body()?).map_err(|error| Fault::new(400, error))?;
+    let (mut apps, mut jobs) = (Vec::new(), Vec::new());
+    for app in &request.apps {
+        apps.push(Spec::from(parse_app(app, &group)?.0));
+    }
+    for job in &request.jobs {
+        let definition = Definition::new(parse_job(job, None, &Zones::none())?.job, role.clone());
+        jobs.push(definition.meaning().map_err(Clone::clone)?.0.clone());
+    }
+    let parts = Group { apps: apps.iter().collect(), jobs: jobs.iter().collect() };
+    let ((actual, rows), is_upgraded) = (observe(call).await?, is_upgraded(call).await?);
+    for spec in parts.members() {
+        // The plan reveals where a part's data is.
+        call.access.require(spec.role())?;
+        call.view.desired.tree().get(spec.id()).map_or(Ok(()), |old| call.access.require(old.spec.role()))?;
+        task_spec::needs(spec)?;
+        check_features(spec, &actual, is_upgraded)?;
+    }
+    check_exclusive(&parts, &rows)?;
+    let project = Project { group: &group, desired: &call.view.desired, actual: &actual };
+    let plan = project.plan(&request, &parts, task_spec::features).map_err(|why| Fault::new(409, why))?;
+    if !plan.create.is_empty() || !request.adopt.is_empty() {
+        call.access.require_volumes(role.as_str())?;
+    }
+    if call.flag("adopt", false)? {
+        let (mut names, legacy) = (request.adopt, project.survey().legacy);
+        names.retain(|key, name| {
+            key.len() <= proffer_marathon::limits::VOLUME_NAME_BYTES && legacy.values().any(|it| it == name)
+        });
+        call.adjust(move |view, _| {
+            Ok(Project { group: &group, desired: &view.desired, actual: &view.actual }.adopt(&names))
+        })
+        .await?;
+    }
+    ok(&plan)
+}
+
+/// A service with volumes stops before its successor is launched, so that launch must be possible.
+fn check_features(spec: &Spec, actual: &Actual, is_upgraded: bool) -> Result<(), Fault> {
+    let needs = task_spec::features(spec);
+    if !needs.contains(&Requirement::feature(features::RUN_OPTIONS)) {
+        return Ok(());
+    }
+    if !is_upgraded {
+        return Err(crate::Error::UpgradeUnfinished("this project's volumes and container options").into());
+    }
+    let needs = Vec::from_iter(needs.into_iter().filter(|it| matches!(it, Requirement::Feature(_))));
+    Fit::new([0; 4], 0, &[], &needs)
+        .ever(spec.id().as_str(), 1, actual.cluster())
+        .map_err(|why| Fault::new(409, why))
+}
+
+fn check_exclusive(parts: &Group, rows: &[Volume]) -> Result<(), Fault> {
+    for Volume { name, .. } in rows.iter().filter(|it| !it.shared) {
+        let mounts = |spec: &&&Spec| spec.mounts().any(|(own, _)| own == *name);
+        let tasks = parts.apps.iter().filter(mounts).map(|it| it.instances() as usize).sum::<usize>();
+        if tasks + parts.jobs.iter().filter(mounts).take(1).count() > 1 {
+            return Err(Fault::new(
+                409,
+                format!(
+                    "only one task can mount the volume {name}. To share it, stop its service, and run `proffer volume backup`, `volume destroy`, `volume create --shared` and `volume restore` with that name"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}

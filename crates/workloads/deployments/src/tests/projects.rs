@@ -1,0 +1,115 @@
+//! Compose projects: shared volumes and restart policies.
+
+use std::collections::BTreeMap;
+
+use proffer_cluster::NewVolume;
+use proffer_marathon::project::{StoragePlan, StorageRequest};
+use proffer_marathon::status::Status;
+use proffer_marathon::{Spec, labels};
+use serde_json::json;
+
+use super::cluster::Cluster;
+use super::resident::cluster;
+use super::{app, path};
+use crate::project::Project;
+use crate::*;
+
+const VOLUMES: [&str; 3] = ["shop__a", "shop__b", "shop__c"];
+
+fn member(name: &str, instances: u32, volumes: &[&str]) -> Spec {
+    let mut all = json!({labels::PROJECT: "shop"});
+    volumes.iter().for_each(|volume| all[format!("{}/{volume}", labels::VOLUME)] = json!(volume));
+    app(&format!("/shop/{name}"), "v1", instances, json!({"role": "shop", "labels": all}))
+}
+
+/// As `proffer service add` does.
+fn add(cluster: &mut Cluster, specs: &[Spec]) -> Result<StoragePlan, String> {
+    cluster.cycle();
+    let request =
+        StorageRequest { sizes: VOLUMES.map(|name| (name.to_owned(), 1 << 20)).into(), ..Default::default() };
+    let project = Project { group: &path("/shop"), desired: &cluster.desired, actual: &cluster.actual };
+    let plan =
+        project.plan(&request, &Group { apps: specs.iter().collect(), jobs: Vec::new() }, |_| Vec::new())?;
+    for (name, agent) in &plan.create {
+        cluster.masters.create(
+            AgentId(*agent),
+            NewVolume { name: format!("shop/{name}"), bytes: 1 << 20, ..Default::default() },
+        );
+    }
+    for id in &plan.suspend {
+        cluster.try_edit(true, |edit| _ = edit.scale(id, 0)).unwrap();
+        cluster.settle();
+    }
+    cluster.put(specs.to_vec());
+    Ok(plan)
+}
+
+#[test]
+fn services_that_share_a_volume_need_one_agent_with_room_for_all() {
+    let ([a, b, _], mut cluster) = (VOLUMES, cluster(2, 4, 1));
+    assert!(
+        add(&mut cluster, &[member("x", 3, &[a]), member("y", 2, &[a])])
+            .unwrap_err()
+            .contains("4 of the 5 CPUs")
+    );
+    add(&mut cluster, &[member("x", 3, &[a]), member("y", 2, &[b])]).unwrap();
+    cluster.settle();
+    assert_eq!(cluster.spread(), [3, 2]);
+    assert!(add(&mut cluster, &[member("x", 1, &[a, b])]).unwrap_err().contains("proffer volume move"));
+    assert_eq!(add(&mut cluster, &[member("renamed", 3, &[a])]).unwrap().suspend, [path("/shop/x")].into());
+}
+
+/// The model checks at each launch that the volumes are on its agent, and that their removed users have stopped.
+#[test]
+fn random_edits_of_a_project_end_with_all_services_on_their_volumes() {
+    for seed in 0..60 {
+        let (mut cluster, mut file) = (cluster(3, 32, seed), BTreeMap::new());
+        for _ in 0..12 {
+            let name = cluster.pick(&["w", "x", "y", "z"]).unwrap();
+            match cluster.below(6) {
+                0 => {
+                    file.remove(name);
+                    cluster.try_edit(true, |edit| _ = edit.remove(&path(&format!("/shop/{name}")))).unwrap();
+                }
+                1 => cluster.fail_over(),
+                2 => drop(file.remove(name)),
+                _ => {
+                    let volumes = Vec::from_iter(VOLUMES.into_iter().filter(|_| cluster.below(2) == 0));
+                    file.insert(name, member(name, 1 + cluster.below(2) as u32, &volumes));
+                }
+            }
+            add(&mut cluster, &Vec::from_iter(file.values().cloned())).unwrap();
+            (0..cluster.below(8)).for_each(|_| _ = cluster.step());
+        }
+        cluster.settle();
+        for spec in file.values() {
+            assert_eq!(
+                cluster.status(spec.id().as_str()),
+                Status::Running,
+                "seed {seed}: {:?}",
+                cluster.why(spec.id().as_str())
+            );
+        }
+    }
+}
+
+#[test]
+fn a_restart_policy_counts_only_the_exits_of_the_process() {
+    for (policy, state, reason, starts, status) in [
+        ("no", State::Finished, "", 1, Status::Suspended),
+        ("no", State::Failed, "exit_code", 1, Status::Waiting),
+        ("no", State::Failed, "host_rebooted", 5, Status::Running),
+        ("on-failure", State::Finished, "", 1, Status::Suspended),
+        ("on-failure:2", State::Failed, "exit_code", 3, Status::Waiting),
+    ] {
+        let (mut cluster, mut seen) = (cluster(1, 4, 1), 0);
+        cluster.deploy(app("/once", "v1", 1, json!({"labels": {labels::RESTART: policy}})));
+        while let Some(task) = cluster.tasks_of("/once").pop().filter(|_| seen < 5) {
+            seen += 1;
+            cluster.report(&task, |it| (it.state, it.reason) = (state, reason.into()));
+            cluster.fail_over();
+            cluster.wait(60_000);
+        }
+        assert_eq!((seen, cluster.status("/once")), (starts, status), "{policy} {reason}");
+    }
+}
