@@ -130,7 +130,7 @@ const REFUSED: [&str; 9] =
     mut_arg("no_entrypoint", |arg| arg.help("Run the command through the image's /bin/sh, without its entrypoint")),
     mut_arg("file", |arg| arg.value_parser(parse::service_file)),
     mut_arg("volume", |arg| {
-        arg.help("Mount a directory of the node (/data=/srv/data, or /srv/data:/data as with Docker) or memory (/cache=memory:64MiB). Append `:ro` for read-only. May be repeated")
+        arg.help("Mount a persistent volume of the job's role (/data=volume:eng/data), a directory of the node (/data=/srv/data, or /srv/data:/data as with Docker) or memory (/cache=memory:64MiB). Append `:ro` for read-only. May be repeated")
     }),
     mut_arg("download", |arg| {
         arg.value_name("URL#unverified").help("Download a file into the sandbox. Further options after `#`: unpack; executable. May be repeated")

@@ -27,6 +27,16 @@ pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
             labels[name] = value.into();
         }
     }
+    for mount in crate::parse::Mounted::split(&run.volume).1 {
+        let mount = proffer_marathon::VolumeMount {
+            path: mount.path,
+            volume: mount.volume.to_string(),
+            read_only: !mount.writable,
+            ..Default::default()
+        };
+        let (key, value) = mount.label();
+        labels[key] = value.into();
+    }
     let policy = if args.concurrency == Concurrency::Allow { "ALLOW" } else { "FORBID" };
     let schedules = args.cron.iter().zip(1..).map(|(cron, number)| {
         let id = if number == 1 { "default".into() } else { format!("default-{number}") };
@@ -42,7 +52,6 @@ pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
 }
 
 fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
-    let (_, persistent) = crate::parse::Mounted::split(&run.volume);
     let no_ports = "a gang's rank 0 gets MASTER_PORT; for a server, use `proffer service run`";
     let own = [
         (run.name.is_some(), "--name", "the job's id is the first argument"),
@@ -53,7 +62,6 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         (run.ports.is_some(), "--ports", no_ports),
         (!run.publish.is_empty(), "--publish", no_ports),
         (run.shm_size.is_some(), "--shm-size", "Metronome's JSON has no such field"),
-        (!persistent.is_empty(), "--volume with volume:ROLE/NAME", "mount a directory of the node instead"),
         (
             run.download.iter().any(|file| !file.path.is_empty()),
             "--download with path",
@@ -172,7 +180,6 @@ mod tests {
             ("-t", "--tty"),
             ("--shm-size 1MiB", "--shm-size"),
             ("--hostname h", "--image"),
-            ("-v /d=volume:eng/d", "volume:ROLE/NAME"),
             ("--download http://files/a#unverified,path=b", "path"),
             ("--timezone Asia/Tokyo", "--cron"),
             ("--concurrency forbid", "--cron"),
