@@ -85,9 +85,17 @@ pub(super) async fn run(cluster: &Cluster, args: &MoveArgs, out: &Out) -> Result
     out.list(&volumes)
 }
 
-/// The volumes to move, grouped by the instance that needs them on one agent.
+/// The volumes to move, grouped by the workloads that need them on one agent.
 async fn select(cluster: &Cluster, args: &MoveArgs) -> Result<Vec<Vec<Volume>>, Failure> {
+    let shared: BTreeMap<String, Vec<Vec<String>>> =
+        pod_volume::get(cluster, "volume-groups").await.unwrap_or_default();
+    let first = BTreeMap::from_iter(
+        shared.values().flatten().flat_map(|group| group.iter().map(move |name| (name, &group[0]))),
+    );
     let key = |it: &Volume| {
+        if let Some(&first) = first.get(&it.name) {
+            return (it.role.clone(), Err(first.clone()));
+        }
         let owner = it.name.rsplit('/').next().and_then(Claim::owner);
         (it.role.clone(), owner.ok_or_else(|| it.name.clone()))
     };
