@@ -1,5 +1,7 @@
 //! `proffer service add compose.yaml`.
 
+mod volumes;
+
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
 
@@ -47,7 +49,12 @@ async fn cluster(test: &str, agents: usize, resources: &'static str) -> Option<(
         "Env": ["PATH=/bin", "PORT=3000"], "Cmd": ["sleep", "3600"],
         "Entrypoint": ["/bin/sh", "-c", "export WRAPPED=wrapped; exec \"$@\"", "-"],
     });
-    let registry = Registry::serving(&[Parts::new("box", vec![layer(busybox(test)?)], config)]).await;
+    let (layers, mut of_db) = (vec![layer(busybox(test)?)], config.clone());
+    of_db["Volumes"] = json!({"/srv": {}});
+    of_db["Healthcheck"] = json!({"Test": ["CMD", "ls", "/srv/index.html"], "Interval": 1_000_000_000});
+    let registry =
+        Registry::serving(&[Parts::new("box", layers.clone(), config), Parts::new("db", layers, of_db)])
+            .await;
     let options = Options { masters: 1, agents, containerizer: "linux", resources, ..Options::default() };
     let mut cluster = Cluster::prepare(&options);
     let mirror = format!("docker.io=http://{}", registry.image("").trim_end_matches('/'));
@@ -229,7 +236,7 @@ async fn a_writer_of_a_host_directory_stops_first_and_stays_on_its_agent() {
 #[tokio::test]
 async fn copied_files_and_directories_refuse_writes() {
     let test = "copied_files_and_directories_refuse_writes";
-    let Some((cluster, _registry)) = cluster(test, 1, "cpus:2;mem:2GiB").await else { return };
+    let Some((cluster, _registry)) = cluster(test, 1, "cpus:2;mem:2GiB;disk:1GiB").await else { return };
     let services = Services::on(cluster, 1).await;
     let cli = Cli(&services.cluster);
     let script = "for f in /data/sub/a /data/new /data/sub/new /etc/one; do echo x >$f && echo wrote $f && exit 1; done\n\
@@ -240,7 +247,7 @@ async fn copied_files_and_directories_refuse_writes() {
     let project = r#"
   job: &job
     <<: *base
-    volumes: [./data:/data, ./data/sub/a:/etc/one, /data/cache, "DIR:/data/host", "DIR/file:/data/file"]
+    volumes: ["./data:/data:ro", "./data/sub/a:/etc/one:ro", /data/cache, "DIR:/data/host", "DIR/file:/data/file"]
     tmpfs: [/data/tmp]
     command: sh /data/try.sh
   app:
@@ -278,7 +285,7 @@ volumes: {rows: {x-proffer: {size: 8m}}}"#;
     assert!(preview["warnings"].to_string().contains("/shop/db is skipped"), "{preview}");
     services.api.ok("PUT", "/v2/groups/shop?force=true", json!({"scaleBy": 2})).await;
     assert_eq!(sizes().await, [1, 1, 4]);
-    assert!(cli.exits(0, "service scale shop/db 2 --force").await.1.contains("starts empty"));
+    assert!(cli.exits(0, "service scale shop/db 2 --force").await.1.contains("write to the same volume"));
     cli.exits(0, "service scale shop 0 --force").await;
     assert_eq!(sizes().await, [0, 0, 0]);
     cli.exits(0, "service scale shop 3 --force --wait").await;

@@ -191,7 +191,7 @@ pub(crate) struct WaitArgs {
 pub(crate) struct ChangeArgs {
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
-    /// Replace a deployment that is still changing the same services, or confirm a change that risks a host directory's data.
+    /// Replace a deployment that is still changing the same services, or confirm a change that risks data.
     #[arg(long)]
     pub(crate) force: bool,
 }
@@ -222,6 +222,12 @@ pub(crate) struct AddArgs {
     /// Remove the services and jobs that have left a Compose project. Their volumes are kept.
     #[arg(long)]
     pub(crate) prune: bool,
+    /// Upload a Compose project's changed local files even where its tasks have changed them too.
+    #[arg(long)]
+    pub(crate) overwrite_files: bool,
+    /// Let new volumes of a Compose project start empty, although release 0.4 has left its data elsewhere.
+    #[arg(long)]
+    pub(crate) start_empty: bool,
     /// Print what would change, field by field, and change nothing.
     #[arg(long, conflicts_with = "wait")]
     pub(crate) dry_run: bool,

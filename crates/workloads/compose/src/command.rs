@@ -69,7 +69,7 @@ pub(crate) fn health_check(service: &Field<'_>) -> Option<Value> {
     let test = check.get("test");
     if !has_health_check(service) {
         if check.is_set() && !test.is_set() && !check.get("disable").is_set() {
-            check.warn("is ignored: it has no test, and an image's HEALTHCHECK is not run");
+            check.warn("is ignored: it has no test");
         }
         return None;
     }

@@ -30,7 +30,8 @@ pub(crate) const SERVICE: Keys = Keys {
     known: "image build pull_policy command entrypoint environment env_file deploy scale cpus mem_limit mem_reservation \
             ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
             depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
-            stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends security_opt",
+            stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends security_opt \
+            read_only extra_hosts sysctls platform",
     ignored: &[
         ("logging", "the agent keeps the output for `proffer service logs`"),
         ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
@@ -38,12 +39,11 @@ pub(crate) const SERVICE: Keys = Keys {
     ],
     refused: &[
         ("device_cgroup_rules", "remove it, and list the devices under devices"),
-        ("volumes_from", "give the data to one service, and let the others reach it over the network"),
+        ("volumes_from", "mount the same named volume in both services"),
         ("ipc", "remove it, or define the containers as a pod in Marathon's JSON"),
-        ("sysctls", "remove it, or change the setting on the agents"),
         ("runtime", "remove it; for NVIDIA's runtime, write `gpus: 1`"),
-        ("isolation platform", "remove it, and use a Linux image for the agents' CPU architecture"),
-        ("extra_hosts external_links", "use a name that DNS resolves, or a network alias"),
+        ("isolation", "remove it, and use a Linux image for the agents' CPU architecture"),
+        ("external_links", "use a name that DNS resolves, or a network alias"),
         ("dns dns_opt dns_search domainname", "remove it: tasks use their agent's DNS settings"),
         ("label_file", "list the labels under labels"),
         (
@@ -58,18 +58,15 @@ pub(crate) const SERVICE: Keys = Keys {
         ),
         (
             "annotations attach cgroup cgroup_parent credential_spec mac_address models provider pull_refresh_after \
-             read_only use_api_socket userns_mode uts",
+             use_api_socket userns_mode uts",
             REMOVE,
         ),
     ],
 };
 
 pub(crate) const DEPLOY: Keys = Keys {
-    known: "mode replicas resources labels placement update_config",
-    ignored: &[
-        ("restart_policy", "a service is always restarted, and a job follows restart"),
-        ("rollback_config", "a rollback proceeds as an update does"),
-    ],
+    known: "mode replicas resources labels placement update_config restart_policy",
+    ignored: &[("rollback_config", "a rollback proceeds as an update does")],
     refused: &[("endpoint_mode", REMOVE)],
 };
 pub(crate) const PLACEMENT: Keys = Keys {
@@ -83,6 +80,11 @@ pub(crate) const UPDATE: Keys = Keys {
     refused: &[],
 };
 
+pub(crate) const RESTART: Keys = Keys {
+    known: "condition max_attempts",
+    ignored: &[("delay window", "restarts back off exponentially")],
+    refused: &[],
+};
 pub(crate) const INCLUDE: Keys = only("path project_directory env_file");
 pub(crate) const EXTENDS: Keys = only("service file");
 pub(crate) const RESOURCES: Keys = only("limits reservations");
@@ -134,21 +136,14 @@ pub(crate) const MOUNT: Keys = Keys {
     refused: &[("image", "add the files to the service's image")],
 };
 pub(crate) const BIND_OPTIONS: Keys = only("create_host_path selinux propagation recursive");
-pub(crate) const VOLUME_OPTIONS: Keys = Keys {
-    known: "nocopy",
-    ignored: &[("labels", "volumes have no labels")],
-    refused: &[("subpath", "mount the whole volume")],
-};
-pub(crate) const TMPFS_OPTIONS: Keys =
-    Keys { known: "size", ignored: &[("mode", "a tmpfs has a fixed mode")], refused: &[] };
+pub(crate) const VOLUME_OPTIONS: Keys =
+    Keys { known: "nocopy subpath", ignored: &[("labels", "volumes have no labels")], refused: &[] };
+pub(crate) const TMPFS_OPTIONS: Keys = only("size mode");
 
 pub(crate) const VOLUME: Keys = Keys {
-    known: "name driver",
+    known: "name driver external",
     ignored: &[("labels", "volumes have no labels")],
-    refused: &[
-        ("external", "remove it, and load the data with `proffer volume restore`"),
-        ("driver_opts", "remove it, or mount the storage on the agents and use its absolute path"),
-    ],
+    refused: &[("driver_opts", "remove it, or mount the storage on the agents and use its absolute path")],
 };
 pub(crate) const VOLUME_EXTENSION: Keys = only("size");
 

@@ -6,6 +6,7 @@
 mod command;
 mod dotenv;
 mod field;
+mod image;
 mod keys;
 mod load;
 mod merge;
@@ -25,6 +26,7 @@ mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use proffer_marathon::project::{ImageFacts, Survey};
 use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
@@ -47,6 +49,12 @@ pub trait Host {
 
     /// Whether the path itself is a symbolic link.
     fn is_link(&self, path: &Path) -> bool;
+
+    /// A digest of the names, modes and contents at and below a path; `None` if nothing is there.
+    ///
+    /// # Errors
+    /// Why it cannot be uploaded.
+    fn fingerprint(&self, path: &Path) -> Result<Option<String>, String>;
 }
 
 /// What a path names.
@@ -78,6 +86,12 @@ pub struct Input {
     pub profiles: Vec<String>,
     /// Read instead of `.env`.
     pub env_files: Vec<Source>,
+    /// What the cluster has of the project; empty without a cluster.
+    pub survey: Survey,
+    /// What the services' images declare, as far as that is known.
+    pub images: BTreeMap<String, ImageFacts>,
+    /// New volumes may start empty although the project has data elsewhere.
+    pub start_empty: bool,
 }
 
 /// A translated project.
@@ -91,9 +105,27 @@ pub struct Project {
     /// Each must be complete before the next starts. The last one deploys.
     pub steps: Vec<Step>,
     pub ports: Vec<Published>,
+    /// The volumes that are created if they do not exist, by their names in the project's role.
+    pub volumes: BTreeMap<String, Volume>,
+    /// New entries of [`Survey::adopted`].
+    pub adopt: BTreeMap<String, String>,
     /// Services that are in the files, but in no active profile.
     pub inactive: BTreeSet<PathId>,
     pub warnings: Vec<Warning>,
+}
+
+/// The size at which a volume starts if it grows with its use.
+pub const INITIAL_VOLUME_BYTES: u64 = 256 << 20;
+
+/// A volume of the project.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Volume {
+    /// Its stated size.
+    pub bytes: Option<u64>,
+    /// The local files and directories to upload, each with its path in the volume.
+    pub uploads: BTreeMap<PathBuf, String>,
+    /// No task writes to it, so it also loses the files that were deleted locally.
+    pub is_copy: bool,
 }
 
 /// The value of a secret, which `Debug` omits.

@@ -35,11 +35,20 @@ pub(crate) fn normalize(service: &mut Value) {
         Some((name, value)) => (name.to_owned(), value.into()),
         None => (text, Value::Null),
     };
-    for pointer in ["/environment", "/labels", "/deploy/labels"] {
+    for pointer in ["/environment", "/labels", "/deploy/labels", "/sysctls"] {
         to_mapping(service.pointer_mut(pointer), assignment);
     }
     to_mapping(service.get_mut("depends_on"), |name| (name, json!({"condition": "service_started"})));
     to_mapping(service.get_mut("networks"), |name| (name, Value::Null));
+    if let Some(hosts) = service.get_mut("extra_hosts")
+        && let Some(entries) = hosts.as_object()
+    {
+        let lines = entries.iter().flat_map(|(name, value)| {
+            let addresses = value.as_array().map_or_else(|| std::slice::from_ref(value), Vec::as_slice);
+            addresses.iter().map(move |address| format!("{name}={}", scalar(address).unwrap_or_default()))
+        });
+        *hosts = lines.collect();
+    }
     for key in ["env_file", "tmpfs"] {
         if let Some(one) = service.get_mut(key).filter(|value| value.is_string()) {
             *one = json!([one.take()]);

@@ -60,11 +60,11 @@ impl<'a> Graph<'a> {
                 let condition = field.get("condition");
                 match condition.text().as_deref() {
                     None | Some("service_started") => {}
-                    Some("service_healthy") if has_health_check(other) => drop(graph.awaits_health.insert((name, target))),
-                    Some("service_healthy") => condition.warn(format!(
-                        "waits only until {} runs: it has no healthcheck, and an image's HEALTHCHECK is not run",
-                        short(target)
-                    )),
+                    Some("service_healthy") if has_health_check(other) => {
+                        graph.awaits_health.insert((name, target));
+                    }
+                    Some("service_healthy") => condition
+                        .warn(format!("waits only until {} runs: it has no healthcheck", short(target))),
                     Some("service_completed_successfully") => drop(graph.jobs.insert(target)),
                     Some(other) => condition.refuse(
                         format!("{} is not valid", quote(other)),

@@ -11,7 +11,7 @@ use crate::field::{Field, Notes, quote, scalar};
 use crate::load::{Loader, documents};
 use crate::order::{Graph, Services, Stage};
 use crate::service::Service;
-use crate::storage::resolve;
+use crate::storage::{Sources, resolve};
 use crate::variables::{Values, Variables};
 use crate::{Entry, Host, Input, Project, Refusals, Step, dotenv, keys, network};
 
@@ -22,14 +22,15 @@ const SERVICES_MAX: usize = 500;
 pub(crate) struct Context<'a> {
     pub(crate) root: Field<'a>,
     pub(crate) host: &'a dyn Host,
+    pub(crate) input: &'a Input,
     pub(crate) variables: &'a Variables<'a>,
     pub(crate) directory: &'a Path,
     /// The project's name within its role: that of its network, and the prefix of its secrets.
     pub(crate) short_name: String,
     /// The files that hold secrets or variables.
     pub(crate) private: BTreeSet<PathBuf>,
-    /// The path of the field that has each named volume, and each published port.
-    pub(crate) volume_users: BTreeMap<String, String>,
+    pub(crate) sources: Sources,
+    /// The path of the field that has each published port.
     pub(crate) port_users: BTreeMap<u16, String>,
     pub(crate) project: Project,
 }
@@ -97,7 +98,8 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
     let name = name(input, &documents, &variables);
     variables.defaults.insert(NAME_VARIABLE.into(), name.clone());
     let mut loader = Loader::new(&input.directory);
-    let merged = loader.load(documents, &input.directory, &variables, 0)?;
+    let mut merged = loader.load(documents, &input.directory, &variables, 0)?;
+    crate::image::inherit_health_checks(&mut merged, input);
 
     let root = Field::root(&merged, notes);
     keys::PROJECT.check(&root);
@@ -118,7 +120,8 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
         directory: &input.directory,
         short_name,
         private: BTreeSet::new(),
-        volume_users: BTreeMap::new(),
+        input,
+        sources: Sources::default(),
         port_users: BTreeMap::new(),
         project: Project { group, ..Project::default() },
     };
@@ -223,6 +226,7 @@ fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
     let all = context.root.get("services");
     let (ids, graph) = (ids(&context.project.group, services), Graph::new(services, &all));
     let aliases = network::aliases(services);
+    context.sources = Sources::of(context, services, &ids);
     context.project.network = network::of_project(context, services);
     let service = |name: &str| {
         let (id, apps) = (&ids[name], graph.needs[name].difference(&graph.jobs));

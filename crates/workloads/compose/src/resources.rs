@@ -1,5 +1,6 @@
 //! CPUs, memory, GPUs, and the limits that become Docker parameters.
 
+use proffer_types::record::RunOptions;
 use serde_json::{Value, json};
 
 use crate::field::{Field, quote};
@@ -125,6 +126,7 @@ impl Parameters {
             ("hostname", "hostname"),
             ("stop_signal", "stop-signal"),
             ("cpuset", "cpuset-cpus"),
+            ("platform", "platform"),
         ] {
             let field = service.get(key);
             if let Some(text) = field.text().filter(|text| !text.is_empty()) {
@@ -150,6 +152,21 @@ impl Parameters {
             // `docker compose config` omits a limit of 0.
             let [soft, hard] = both.map(|field| number(&field).unwrap_or(0));
             parameters.add(&limit, "ulimit", format!("{name}={soft}:{hard}"));
+        }
+        if service.get("read_only").flag() == Some(true) {
+            parameters.add(&service.get("read_only"), "read-only", "true".into());
+        }
+        for host in service.get("extra_hosts").items() {
+            parameters.add(&host, "add-host", host.text().unwrap_or_default());
+        }
+        for (name, field) in service.get("sysctls").entries() {
+            let value = field.text().unwrap_or_default();
+            let options =
+                RunOptions { sysctls: [(name.into(), value.clone())].into(), ..RunOptions::default() };
+            match options.check() {
+                Ok(()) => parameters.add(&field, "sysctl", format!("{name}={value}")),
+                Err(why) => field.refuse(why, "remove it, or change the setting on the agents"),
+            }
         }
         parameters.add_host_access(service);
         parameters

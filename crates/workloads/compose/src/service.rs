@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use proffer_jobs::{Zones, parse_job};
 use proffer_marathon::{Invalid, PathId, Warning, labels, parse_app};
+use proffer_types::canonical::digest;
+use proffer_types::text::hex;
 use serde_json::{Value, json};
 
 use crate::field::{Field, quote};
@@ -11,11 +13,13 @@ use crate::merge::overlay;
 use crate::network::{self, Mode};
 use crate::project::Context;
 use crate::resources::{self, Parameters};
-use crate::storage::Storage;
+use crate::storage::{Storage, is_stateless};
 use crate::variables::Values;
 use crate::{Entry, Published, Source, command, dotenv, job_id, keys, swarm};
 
 const STOP_SECONDS: u64 = 10;
+/// Docker's default, which the daemon applies to projects.
+const HEALTH_RETRIES: u32 = 3;
 
 /// A service with what the rest of the project decides about it.
 pub(crate) struct Service<'a> {
@@ -41,18 +45,25 @@ struct Task {
 impl Service<'_> {
     pub(crate) fn app(&self, context: &mut Context<'_>) -> Value {
         let (field, instances) = (self.field, self.instances());
-        let Task { fields: mut app, docker, volumes, mut labels } =
-            self.task(context, false, instances.is_some_and(|count| count <= 1));
+        let Task { fields: mut app, docker, volumes, mut labels } = self.task(context, false);
         if instances.is_none() {
             labels.insert(labels::PER_AGENT.into(), "true".into());
         }
         if !self.after_start.is_empty() {
             labels.insert(labels::AFTER_START.into(), self.after_start.join(","));
         }
-        if !matches!(self.restart().as_str(), "always" | "unless-stopped") {
-            field
-                .get("restart")
-                .warn("a service is restarted whenever it exits; write restart: always to confirm that");
+        if let Some(policy) = self.restart().filter(|it| !matches!(it.as_str(), "always" | "unless-stopped"))
+        {
+            if instances.is_some() {
+                labels.insert(labels::RESTART.into(), policy);
+            } else {
+                field.warn("is global, so it is restarted whenever it exits");
+            }
+        }
+        if let Some(retries) =
+            field.get("healthcheck").get("retries").count().filter(|it| ![0, HEALTH_RETRIES].contains(it))
+        {
+            labels.insert(labels::HEALTH_RETRIES.into(), retries.to_string());
         }
         let is_on_host = network::mode(field) == Mode::Host;
         if is_on_host && field.get("ports").is_set() {
@@ -79,7 +90,8 @@ impl Service<'_> {
             it["persistent"].is_object()
                 || (it["mode"] == "RW" && it["hostPath"].as_str().is_some_and(|path| path.starts_with('/')))
         });
-        let is_fixed = has_data || instances.is_none();
+        let is_fixed =
+            has_data || labels.keys().any(|key| key.starts_with(labels::VOLUME)) || instances.is_none();
         if is_fixed && deploy.value["update_config"]["order"] == "start-first" {
             deploy
                 .get("update_config")
@@ -99,19 +111,20 @@ impl Service<'_> {
             "portDefinitions": is_on_host.then(|| json!([])),
         });
         overlay(&mut app, &own);
-        self.finish(context, app, "", |app| Ok(parse_app(app, &PathId::root())?.1))
+        let app = self.finish(context, app, "", |app| Ok(parse_app(app, &PathId::root())?.1));
+        context.retained(field, self.id, &app).unwrap_or(app)
     }
 
     pub(crate) fn job(&self, context: &mut Context<'_>) -> Value {
         let field = self.field;
-        let Task { fields: mut run, docker, volumes, mut labels } = self.task(context, true, false);
+        let Task { fields: mut run, docker, volumes, mut labels } = self.task(context, true);
         if self.instances() != Some(1) {
             field.refuse("is a job, which runs once", "remove its replicas, scale or deploy.mode");
         }
-        for key in ["ports", "healthcheck", "init"].into_iter().filter(|key| field.get(key).is_set()) {
+        for key in ["ports", "init"].into_iter().filter(|key| field.get(key).is_set()) {
             field.get(key).warn("is ignored, because this service is a job");
         }
-        let restart = self.restart();
+        let restart = self.restart().unwrap_or_else(|| "no".into());
         if let Some(retries) = restart.strip_prefix("on-failure:") {
             labels.insert(labels::RETRIES.into(), retries.into());
         }
@@ -189,17 +202,27 @@ impl Service<'_> {
         None
     }
 
-    fn restart(&self) -> String {
+    /// `None` if it states no policy.
+    fn restart(&self) -> Option<String> {
+        let swarm = self.field.get("deploy").get("restart_policy");
+        keys::RESTART.check(&swarm);
+        let attempts = swarm.get("max_attempts").count().map(|count| format!(":{count}")).unwrap_or_default();
+        let condition = swarm.get("condition").parse("none, on-failure or any", |text| match text {
+            "none" | "no" => Some("no".to_owned()),
+            "on-failure" => Some(format!("on-failure{attempts}")),
+            "any" | "always" | "unless-stopped" => Some("always".to_owned()),
+            _ => None,
+        });
         let known = |text: &str| match text {
-            "no" | "false" | "" => Some("no".to_owned()),
-            "always" | "unless-stopped" | "on-failure" => Some(text.into()),
+            "no" | "false" => Some("no".to_owned()),
+            "" | "always" | "unless-stopped" | "on-failure" => Some(text.into()),
             _ => text.strip_prefix("on-failure:")?.parse::<u16>().ok().map(|_| text.into()),
         };
         let policy = self.field.get("restart").parse("no, always, on-failure or unless-stopped", known);
-        policy.unwrap_or_else(|| "no".into())
+        condition.or(policy).filter(|it| !it.is_empty())
     }
 
-    fn task(&self, context: &mut Context<'_>, is_job: bool, is_single: bool) -> Task {
+    fn task(&self, context: &mut Context<'_>, is_job: bool) -> Task {
         let field = self.field;
         keys::SERVICE.check(field);
         keys::DEPLOY.check(&field.get("deploy"));
@@ -209,8 +232,10 @@ impl Service<'_> {
                 .warn("only sets the order and the aliases: all services of a project reach each other");
         }
         let mut parameters = Parameters::of(field);
-        let Storage { volumes, files, copied_dirs, secrets, .. } =
-            Storage::of(context, field, is_single, &mut parameters);
+        context.warn_of_limits(field);
+        let keeps_anonymous = !is_job && !is_stateless(field);
+        let Storage { volumes, files, copied_dirs, secrets, mounts, content, .. } =
+            Storage::of(context, field, self.id, keeps_anonymous, &mut parameters);
         let mut args = command::arguments(&field.get("command")).unwrap_or_default();
         if let Some(entrypoint) = command::arguments(&field.get("entrypoint")) {
             let mut words = entrypoint.into_iter();
@@ -237,6 +262,10 @@ impl Service<'_> {
         labels.extend(given.chain(files.into_iter().map(|(path, text)| (labels::file(&path), text))));
         if !copied_dirs.is_empty() {
             labels.insert(labels::COPIED_DIRS.into(), json!(copied_dirs).to_string());
+        }
+        labels.extend(mounts.values().map(proffer_marathon::VolumeMount::label));
+        if !content.is_empty() {
+            labels.insert(labels::CONTENT.into(), hex(&digest(&content)));
         }
         labels.insert(labels::PROJECT.into(), context.project.name().into());
         let mut docker = image(field);

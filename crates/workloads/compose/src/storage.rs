@@ -2,19 +2,21 @@
 
 mod copy;
 mod grants;
+mod local;
+mod sources;
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use proffer_marathon::{Claim, PathId, VolumeMount, labels};
 use serde_json::{Value, json};
 
-use crate::field::{Field, quote, short};
-use crate::keys;
+use crate::field::{Field, quote, scalar, short};
 use crate::project::Context;
 use crate::resources::Parameters;
+use crate::{INITIAL_VOLUME_BYTES, keys};
+pub(crate) use sources::Sources;
 
-/// The size in MiB of a named volume that states none.
-const VOLUME_MIB: u64 = 1_024;
 /// Entries of one of a service's lists. More than any definition can hold, even with repetitions.
 const ENTRIES_MAX: usize = 256;
 /// Options of the short syntax that need nothing here.
@@ -31,7 +33,11 @@ pub(crate) struct Storage {
     pub(crate) copied_dirs: Vec<String>,
     /// The definition's `secrets`.
     pub(crate) secrets: BTreeMap<String, Value>,
-    /// The mounted directories, each with whether it starts empty.
+    /// The project's volumes, by path in the container.
+    pub(crate) mounts: BTreeMap<String, VolumeMount>,
+    /// Digests of the secrets and uploaded files.
+    pub(crate) content: Vec<String>,
+    /// The directories in which no mount point is created, each with whether it starts empty.
     directories: Vec<(String, bool)>,
 }
 
@@ -39,8 +45,8 @@ enum Kind {
     Named(String),
     Anonymous,
     Bind(String),
-    /// With its size, if it has one.
-    Tmpfs(Option<u64>),
+    /// With its options.
+    Tmpfs(String),
 }
 
 struct Mount<'a> {
@@ -48,6 +54,8 @@ struct Mount<'a> {
     kind: Kind,
     target: String,
     is_read_only: bool,
+    /// An empty volume gets the image's files.
+    copies: bool,
 }
 
 /// `path` without `.` and `..`, starting from `base` unless it is absolute.
@@ -104,7 +112,13 @@ impl<'a> Mount<'a> {
             Some(source) if source.starts_with(['.', '/', '~']) => Kind::Bind(source.into()),
             Some(name) => Kind::Named(name.into()),
         };
-        Some(Self { kind, target, is_read_only: options.split(',').any(|option| option == "ro"), field })
+        Some(Self {
+            kind,
+            target,
+            is_read_only: options.split(',').any(|option| option == "ro"),
+            copies: options.split(',').all(|option| option != "nocopy"),
+            field,
+        })
     }
 
     fn long(field: Field<'a>) -> Option<Self> {
@@ -121,7 +135,11 @@ impl<'a> Mount<'a> {
         let kind = match field.get("type").required("volume, bind or tmpfs")?.as_str() {
             "volume" => source.text().filter(|name| !name.is_empty()).map_or(Kind::Anonymous, Kind::Named),
             "bind" => Kind::Bind(source.required("a path")?),
-            "tmpfs" => Kind::Tmpfs(field.get("tmpfs").get("size").bytes()),
+            "tmpfs" => {
+                let size = field.get("tmpfs").get("size").bytes().map(|bytes| format!("size={bytes}"));
+                let mode = field.get("tmpfs").get("mode").count().map(|mode| format!("mode={mode:o}"));
+                Kind::Tmpfs(Vec::from_iter(size.into_iter().chain(mode)).join(","))
+            }
             other => {
                 field.refuse(
                     format!("the type {} is not supported", quote(other)),
@@ -131,62 +149,124 @@ impl<'a> Mount<'a> {
             }
         };
         let target = target(&field, &field.get("target").required("a path in the container")?)?;
-        Some(Self { kind, target, is_read_only: field.get("read_only").flag() == Some(true), field })
+        Some(Self {
+            kind,
+            target,
+            is_read_only: field.get("read_only").flag() == Some(true),
+            copies: field.get("volume").get("nocopy").flag() != Some(true),
+            field,
+        })
     }
 }
 
+/// A service's `volumes` by target: a later entry replaces an earlier one, and a directory sorts before what is in it.
+fn mounts<'a>(service: &Field<'a>) -> BTreeMap<String, Mount<'a>> {
+    let parsed = entries(&service.get("volumes"))
+        .into_iter()
+        .filter_map(|it| if it.value.is_object() { Mount::long(it) } else { Mount::short(it) });
+    parsed.map(|mount| (mount.target.clone(), mount)).collect()
+}
+
+/// Whether a service asks for something that persistent volumes rule out.
+pub(crate) fn is_stateless(service: &Field<'_>) -> bool {
+    let (deploy, extension) = (&service.value["deploy"], &service.value["x-proffer"]);
+    let label = |key: &str| {
+        [extension, service.value, deploy]
+            .iter()
+            .find_map(|it| scalar(&it["labels"][key]))
+            .map(|it| it.to_lowercase())
+    };
+    let is_on = |key: &&str| label(key).is_some_and(|it| !matches!(it.as_str(), "false" | "0"));
+    deploy["mode"] == "global"
+        || label(labels::PINNED).is_some_and(|it| it == "false")
+        || [labels::CANARY, labels::BLUE_GREEN, labels::AUTOSCALE, labels::PER_AGENT].iter().any(is_on)
+        || extension["upgradeStrategy"]["maximumOverCapacity"].as_f64() > Some(0.0)
+        || extension["unreachableStrategy"].is_object()
+        || extension["acceptedResourceRoles"]
+            .as_array()
+            .is_some_and(|roles| roles.contains(&json!("slave_public")))
+}
+
 impl Storage {
-    /// `is_single` is whether the service is an app with at most one instance.
+    /// Without `keeps_anonymous`, the files of anonymous volumes end with the task.
     pub(crate) fn of(
         context: &mut Context<'_>,
         service: &Field<'_>,
-        is_single: bool,
+        id: &PathId,
+        keeps_anonymous: bool,
         parameters: &mut Parameters,
     ) -> Self {
-        let mut storage = Self::default();
+        let (mut storage, mut mounts) = (Self::default(), mounts(service));
+        let mut implied = context.image_volumes(service, id);
         for field in entries(&service.get("tmpfs")) {
             let Some(text) = field.required("/PATH or /PATH:size=64m") else { continue };
-            storage.directories.push((text.split(':').next().unwrap_or_default().into(), true));
+            implied.retain(|path| !Path::new(path).starts_with(text.split(':').next().unwrap_or_default()));
             parameters.add(&field, "tmpfs", text);
         }
-        let parsed = entries(&service.get("volumes")).into_iter();
-        let parsed =
-            parsed.filter_map(|it| if it.value.is_object() { Mount::long(it) } else { Mount::short(it) });
-        // A later entry replaces an earlier one with its path, and a directory sorts before what is in it.
-        let mounts = BTreeMap::from_iter(parsed.map(|mount| (mount.target.clone(), mount)));
+        // A volume there would hide what the service has already stored in the outer one.
+        let is_kept = |path: &String| {
+            mounts.values().any(|it| !it.is_read_only && Path::new(path).starts_with(&it.target))
+        };
+        implied.retain(|path| !is_kept(path));
+        for target in implied {
+            let field = service.get("image");
+            mounts.entry(target.clone()).or_insert(Mount {
+                field,
+                kind: Kind::Anonymous,
+                target,
+                is_read_only: false,
+                copies: true,
+            });
+        }
         for (index, mount) in mounts.values().enumerate() {
             let Mount { field, target, .. } = mount;
-            let mode = if mount.is_read_only { "RO" } else { "RW" };
-            let (key, value) = match &mount.kind {
-                Kind::Tmpfs(size) => {
-                    storage.place(field, target, false);
-                    storage.directories.push((target.clone(), true));
-                    let size = size.map(|bytes| format!(":size={bytes}")).unwrap_or_default();
-                    parameters.add(field, "tmpfs", format!("{target}{size}"));
-                    continue;
-                }
-                Kind::Named(name) => ("persistent", json!({"size": named(context, field, name, is_single)})),
-                Kind::Anonymous => {
-                    field.warn(
-                        "starts empty, and is deleted with the task; remove it to keep the image's files",
-                    );
-                    ("hostPath", json!(format!("volume-{index}")))
-                }
-                Kind::Bind(source) => match storage.bind(context, mount, source) {
-                    Some(path) => ("hostPath", json!(path)),
-                    None => continue,
-                },
-            };
+            // It replaces a volume that an outer mount has brought along.
+            storage.mounts.remove(target);
             storage.place(field, target, false);
-            storage.directories.push((target.clone(), !matches!(mount.kind, Kind::Bind(_))));
-            storage.volumes.push(json!({"containerPath": target, key: value, "mode": mode}));
+            match &mount.kind {
+                Kind::Tmpfs(options) => {
+                    parameters.add(field, "tmpfs", format!("{target}:{options}").trim_end_matches(':').into())
+                }
+                Kind::Named(key) => {
+                    storage.mounts.extend(context.sources.named(key, mount).map(|it| (target.clone(), it)))
+                }
+                Kind::Anonymous if keeps_anonymous => storage.add_volume(
+                    mount,
+                    "persistent",
+                    json!({"size": INITIAL_VOLUME_BYTES >> 20, "profileName": Claim::ANONYMOUS}),
+                ),
+                Kind::Anonymous => {
+                    if is_stateless(service) {
+                        field.warn(format!(
+                            "{} is deleted with each instance, because this service cannot stay on one agent",
+                            short(target)
+                        ));
+                    }
+                    // Otherwise the image's own directory serves.
+                    let is_covered =
+                        mounts.keys().any(|outer| outer != target && Path::new(target).starts_with(outer));
+                    if is_covered || service.get("read_only").flag() == Some(true) {
+                        storage.add_volume(mount, "hostPath", json!(format!("volume-{index}")));
+                        storage.directories.push((target.clone(), true));
+                    }
+                }
+                Kind::Bind(source) => match local_path(context, source) {
+                    Some(path) => storage.add_local(context, service, id, mount, &path),
+                    None => storage.add_host_path(mount, &context.path(source)),
+                },
+            }
         }
         storage.add_configs(context, service);
         storage.add_secrets(context, service);
         storage
     }
 
-    /// Refuses a path inside a volume: nothing is created there, so only a host directory can have the mount point.
+    fn add_volume(&mut self, mount: &Mount<'_>, key: &str, source: Value) {
+        let mode = if mount.is_read_only { "RO" } else { "RW" };
+        self.volumes.push(json!({"containerPath": mount.target, key: source, "mode": mode}));
+    }
+
+    /// Refuses a path for which the agent could not create a mount point.
     fn place(&self, field: &Field<'_>, path: &str, is_copy: bool) {
         let covers = |(outer, is_empty): &&(String, bool)| {
             Path::new(path).starts_with(outer) && (*is_empty || is_copy)
@@ -196,55 +276,25 @@ impl Storage {
         }
     }
 
-    /// Returns the path on the agent, or copies the files if they are the project's.
-    fn bind(&mut self, context: &Context<'_>, mount: &Mount<'_>, source: &str) -> Option<String> {
-        let (field, path) = (&mount.field, context.path(source));
-        // `docker compose config` and `$PWD` make the project's own paths absolute.
-        let is_inside = path.starts_with(context.directory) && context.directory.parent().is_some();
+    fn add_host_path(&mut self, mount: &Mount<'_>, path: &Path) {
+        let text = path.to_string_lossy();
         if path.ends_with("docker.sock") {
             let remedy = "remove the mount, or the service if it manages containers";
-            field.refuse("there is no Docker socket, because agents do not use Docker", remedy);
-        } else if is_inside || !source.starts_with(['/', '~']) {
-            if self.copy(context, field, &path, &mount.target) && !mount.is_read_only {
-                field.warn("is a read-only copy; add :ro, or use a named volume if the service writes there");
-            }
+            mount.field.refuse("there is no Docker socket, because agents do not use Docker", remedy);
+        } else if matches!(&*text, "/etc/localtime" | "/etc/timezone") {
+            self.volumes.push(json!({"containerPath": mount.target, "hostPath": text, "mode": "RO"}));
         } else {
-            field.warn("is a path on the agent, which must allow it with --volume-dirs");
-            return Some(path.to_string_lossy().into_owned());
+            mount.field.warn("is a path on the agent, which must allow it with --volume-dirs");
+            self.directories.push((mount.target.clone(), false));
+            self.add_volume(mount, "hostPath", json!(text));
         }
-        None
     }
 }
 
-/// Checks a use of a named volume, and returns its size in MiB.
-fn named(context: &mut Context<'_>, mount: &Field<'_>, name: &str, is_single: bool) -> u64 {
-    let volumes = context.root.get("volumes");
-    if !volumes.has(name) {
-        let cause = format!("the volume {} is not declared", quote(name));
-        mount.refuse(cause, "add it to the top-level volumes, or start a path with ./");
-        return VOLUME_MIB;
-    }
-    let volume = volumes.get(name);
-    keys::VOLUME.check(&volume);
-    keys::VOLUME_EXTENSION.check(&volume.get("x-proffer"));
-    if volume.get("driver").text().is_some_and(|driver| driver != "local") {
-        volume.get("driver").refuse("is not supported", "remove it: a volume is on its agent's disk");
-    }
-    // `docker compose config` names every volume PROJECT_KEY.
-    if volume.get("name").text().is_some_and(|own| !own.ends_with(&format!("_{name}"))) {
-        volume.get("name").warn("is ignored: a volume is named after its service and its path");
-    }
-    if let Some(other) = context.volume_users.insert(name.into(), mount.path.clone()) {
-        let remedy = "mount it once, and share the data over the network";
-        mount.refuse(format!("the volume {} is also mounted by {other}", quote(name)), remedy);
-    }
-    if !is_single {
-        let remedy = "remove the mount, or make this a service with one instance";
-        mount.refuse("a named volume cannot be shared by replicas or mounted by a job", remedy);
-    }
-    let size = volume.get("x-proffer").get("size").bytes();
-    if size.is_none() {
-        volume.warn("states no x-proffer.size, so it gets 1 GiB");
-    }
-    size.map_or(VOLUME_MIB, |bytes| bytes.div_ceil(1 << 20))
+/// The absolute form of a bind mount's source, if that is on the client and not on the agent.
+fn local_path(context: &Context<'_>, source: &str) -> Option<PathBuf> {
+    let path = context.path(source);
+    // `docker compose config` and `$PWD` make the project's own paths absolute.
+    let is_inside = path.starts_with(context.directory) && context.directory.parent().is_some();
+    ((is_inside || !source.starts_with(['/', '~'])) && !path.ends_with("docker.sock")).then_some(path)
 }

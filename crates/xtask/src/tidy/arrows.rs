@@ -19,7 +19,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-deployments", "types marathon cluster"),
     ("proffer-packages", "types marathon cluster"),
     ("proffer-jobs", "types marathon cluster"),
-    ("proffer-compose", "marathon jobs"),
+    ("proffer-compose", "types marathon jobs"),
     ("proffer-images", "support launcher"),
     ("proffer-raft", "wal"),
     ("proffer-wire", "types"),

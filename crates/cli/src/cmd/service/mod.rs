@@ -35,10 +35,13 @@ const LISTED_MAX: usize = 20;
 pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> Result<u8, Failure> {
     match verb {
         ServiceVerb::Add(args) => match files::read(&args.files)? {
-            Definition::Compose(project) => {
-                return Box::pin(compose::add(cluster, &project, &args, out)).await;
+            Definition::Compose(files) => {
+                return Box::pin(compose::add(cluster, *files, &args, out)).await;
             }
             Definition::Marathon(_) if args.prune => return Err(files::not_compose("--prune")),
+            Definition::Marathon(_) if args.overwrite_files || args.start_empty => {
+                return Err(files::not_compose("--overwrite-files and --start-empty"));
+            }
             Definition::Marathon(json) if args.dry_run => dry_run(cluster, json, args.change, out).await?,
             Definition::Marathon(json) => return add(cluster, json, args.change, out).await,
         },

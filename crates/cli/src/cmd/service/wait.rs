@@ -191,15 +191,23 @@ impl Waiter<'_> {
             return Ok(());
         }
         tokio::time::sleep(SETTLE).await;
-        for service in
-            self.named().await.unwrap_or_default().iter().filter(|service| service.status == Status::Delayed)
+        for service in self
+            .named()
+            .await
+            .unwrap_or_default()
+            .iter()
+            .filter(|service| matches!(service.status, Status::Delayed | Status::Waiting))
         {
             if let Some(failure) = self.last_failure(&service.id, deployment).await {
                 return Err(Failure::new(
                     Code::Failed,
                     crashed(&service.id, "started, but failed", &failure),
                 )
-                .next("it is restarted until you change or remove it"));
+                .next(if service.status == Status::Delayed {
+                    "it is restarted until you change or remove it"
+                } else {
+                    "correct it, and add it again"
+                }));
             }
         }
         Ok(())

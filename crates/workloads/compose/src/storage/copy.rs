@@ -1,11 +1,11 @@
 //! Copies of the project's files, which become part of a definition.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::Storage;
-use crate::Entry;
 use crate::field::{Field, quote};
 use crate::project::Context;
+use crate::{Entry, SecretValue};
 
 /// What the files of one task may hold together.
 const BYTES_MAX: usize = 64 << 10;
@@ -20,19 +20,45 @@ impl Storage {
     /// Adds a file, or all files below a directory. Returns whether it did.
     pub(super) fn copy(
         &mut self,
-        context: &Context<'_>,
+        context: &mut Context<'_>,
         field: &Field<'_>,
         path: &Path,
         target: &str,
     ) -> bool {
-        let files = collect(context, path, target).unwrap_or_else(|(cause, remedy)| {
-            field.refuse(cause, remedy);
-            Vec::new()
-        });
-        if files.iter().any(|(path, _)| path != target) {
+        self.try_copy(context, field, path, target)
+            .map_err(|(cause, remedy)| field.refuse(cause, remedy))
+            .is_ok()
+    }
+
+    /// Adds nothing if the files do not fit into the definition.
+    pub(super) fn try_copy(
+        &mut self,
+        context: &mut Context<'_>,
+        field: &Field<'_>,
+        path: &Path,
+        target: &str,
+    ) -> Result<(), Failure> {
+        let files = collect(context, path, target)?;
+        if self.files.values().chain(files.iter().map(|(.., text)| text)).map(String::len).sum::<usize>()
+            > BYTES_MAX
+        {
+            return Err((format!("the service's files exceed {} KiB together", BYTES_MAX >> 10), INTO_IMAGE));
+        }
+        if files.iter().any(|(_, path, _)| path != target) {
             self.copied_dirs.push(target.to_owned());
         }
-        !files.is_empty() && files.into_iter().all(|(target, text)| self.add_file(field, target, text))
+        for (source, target, text) in files {
+            // Definitions are stored unencrypted.
+            if (source.ends_with(".env") || context.private.contains(&source)) && !text.is_empty() {
+                let name = format!("file{}", super::sources::encode(context.directory, &source));
+                let stored = format!("{}-{name}", context.short_name);
+                context.project.secrets.insert(stored.clone(), SecretValue(text.into()));
+                self.add_secret(context, field, &target, name, stored);
+            } else {
+                self.add_file(field, target, text);
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn add_file(&mut self, field: &Field<'_>, target: String, text: String) -> bool {
@@ -47,8 +73,12 @@ impl Storage {
     }
 }
 
-/// The path in the container and the text of each file.
-fn collect(context: &Context<'_>, top: &Path, target: &str) -> Result<Vec<(String, String)>, Failure> {
+/// The local path, the path in the container and the text of each file.
+fn collect(
+    context: &Context<'_>,
+    top: &Path,
+    target: &str,
+) -> Result<Vec<(PathBuf, String, String)>, Failure> {
     let fail =
         |path: &Path, what: &str, remedy| Err((format!("{} {what}", quote(&context.shown(path))), remedy));
     let (mut files, mut pending) = (Vec::new(), vec![(top.to_owned(), target.to_owned())]);
@@ -58,10 +88,7 @@ fn collect(context: &Context<'_>, top: &Path, target: &str) -> Result<Vec<(Strin
         if path != top && context.host.is_link(&path) {
             return fail(&path, "is a symbolic link", "mount its target separately");
         }
-        if path.ends_with(".env") || context.private.contains(&path) {
-            let what = "holds variables or a secret, which a copy would reveal";
-            return fail(&path, what, "mount only the other files, and this one as a secret with a target");
-        }
+
         match context.host.open(&path) {
             Err(why) => {
                 return fail(&path, &format!("cannot be read: {why}"), "correct the path or its permissions");
@@ -85,7 +112,7 @@ fn collect(context: &Context<'_>, top: &Path, target: &str) -> Result<Vec<(Strin
                 let Ok(text) = String::from_utf8(content) else {
                     return fail(&path, "is not UTF-8 text", INTO_IMAGE);
                 };
-                files.push((target, text));
+                files.push((path, target, text));
             }
         }
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use proffer_types::canonical::digest;
+use proffer_types::text::hex;
 use serde_json::json;
 
 use super::{Storage, entries, resolve};
@@ -70,7 +72,7 @@ fn variable(context: &Context<'_>, field: &Field<'_>) -> Option<String> {
 }
 
 impl Storage {
-    pub(super) fn add_configs(&mut self, context: &Context<'_>, service: &Field<'_>) {
+    pub(super) fn add_configs(&mut self, context: &mut Context<'_>, service: &Field<'_>) {
         for (target, Grant { field, declared, .. }) in grants(&context.root, service, "configs", "/") {
             keys::CONFIG.check(&declared);
             if declared.get("external").is_set() {
@@ -79,7 +81,8 @@ impl Storage {
             let text = match origin(&declared, ["file", "content", "environment"]) {
                 Some(("file", file)) => {
                     if let Some(path) = file.text() {
-                        self.copy(context, &field, &context.path(&path), &target);
+                        let path = context.path(&path);
+                        self.copy(context, &field, &path, &target);
                     }
                     None
                 }
@@ -113,10 +116,23 @@ impl Storage {
                     source
                 }
             };
-            self.place(&field, &target, false);
-            self.volumes.push(json!({"containerPath": target, "secret": name}));
-            self.secrets.insert(name, json!({"source": source}));
+            self.add_secret(context, &field, &target, name, source);
         }
+    }
+
+    pub(super) fn add_secret(
+        &mut self,
+        context: &Context<'_>,
+        field: &Field<'_>,
+        target: &str,
+        name: String,
+        source: String,
+    ) {
+        self.place(field, target, false);
+        self.content
+            .extend(context.project.secrets.get(&source).map(|value| hex(&digest(&(&source, &value.0)))));
+        self.volumes.push(json!({"containerPath": target, "secret": name}));
+        self.secrets.insert(name, json!({"source": source}));
     }
 }
 

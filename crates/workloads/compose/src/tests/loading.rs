@@ -27,10 +27,11 @@ fn an_included_project_has_its_own_directory_and_variables() {
 
 #[test]
 fn the_variables_of_an_included_project_are_not_copied() {
-    compose("include: [{path: db.yaml, env_file: vars}]")
+    let project = compose("include: [{path: db.yaml, env_file: vars}]")
         .file("db.yaml", "services: {db: {image: pg, volumes: ['./vars:/vars:ro']}}")
         .file("vars", "PASSWORD=1")
-        .assert_refused(&[("services.db.volumes[0]", "would reveal")]);
+        .project();
+    assert!(project.secrets.len() == 1 && !project.definition().to_string().contains("PASSWORD"));
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn a_service_becomes_an_app_in_the_projects_network() {
         "taskKillGracePeriodSeconds": 90, "dependencies": [], "networks": [{"mode": "container", "name": "shop"}],
         "container": {
             "type": "DOCKER", "docker": {"image": "postgres:17", "forcePullImage": true, "parameters": []},
-            "volumes": [{"containerPath": "/var/lib/postgresql/data", "persistent": {"size": 2048}, "mode": "RW"}],
+            "volumes": [],
             "portMappings": [],
         },
         "healthChecks": [{
@@ -30,13 +30,13 @@ fn a_service_becomes_an_app_in_the_projects_network() {
         }],
         "labels": {
             "team": "shop", "com.docker.compose.project": "shop", "PROFFER_PLAIN_ENV": "true",
-            "PROFFER_ALIASES": "my_db,pg,sql,store",
+            "PROFFER_ALIASES": "my_db,pg,sql,store", "PROFFER_VOLUME:/var/lib/postgresql/data": "shop__volume.data,copy",
         },
     });
     assert_eq!(machine.app("my-db"), expected);
     assert_eq!(machine.app("web")["dependencies"], json!(["/shop/my-db"]));
     assert!(machine.project().warnings.iter().all(|warning| warning.path.starts_with("services.web")));
-    machine.assert_warns("services.web.restart: a service is restarted");
+    assert_eq!(machine.project().volumes["shop__volume.data"].bytes, Some(2 << 30));
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn process_settings_become_docker_parameters() {
 
 #[test]
 fn the_projects_files_are_copied_and_other_paths_are_the_agents() {
-    let machine = web("volumes: ['./site:/www', '/srv/media:/media:ro,z', '~/x:/x', /cache], configs: [a, {source: b, target: /etc/b}]")
+    let machine = web("volumes: ['./site:/www:ro', '/srv/media:/media:ro,z', '~/x:/x', /cache], configs: [a, {source: b, target: /etc/b}]")
         .then("configs: {a: {content: 'a $$b'}, b: {file: site/index.html}}")
         .file("site/index.html", "hello")
         .file("site/css/a.css", "p {}")
@@ -126,12 +126,11 @@ fn the_projects_files_are_copied_and_other_paths_are_the_agents() {
         [("/a", "a $b"), ("/etc/b", "hello"), ("/www/css/a.css", "p {}"), ("/www/index.html", "hello")]
     );
     let expected = json!([
-        {"containerPath": "/cache", "hostPath": "volume-0", "mode": "RW"},
+        {"containerPath": "/cache", "persistent": {"size": 256, "profileName": "anonymous"}, "mode": "RW"},
         {"containerPath": "/media", "hostPath": "/srv/media", "mode": "RO"},
         {"containerPath": "/x", "hostPath": "/home/me/x", "mode": "RW"},
     ]);
     assert_eq!(app["container"]["volumes"], expected);
-    machine.assert_warns("services.web.volumes[0]: is a read-only copy");
 }
 
 #[test]
@@ -152,6 +151,9 @@ fn secrets_are_uploaded_and_appear_in_no_definition() {
     );
     assert_eq!(app["container"]["volumes"][1], json!({"containerPath": "/run/secrets/db", "secret": "db"}));
     assert!(!format!("{project:?}").contains("hunter"));
+    let mut changed = machine;
+    changed.variables[0].1 = "other";
+    assert_ne!(changed.app("web"), app);
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod mapping;
 mod placement;
 mod reading;
 mod refusals;
+mod volumes;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -40,6 +41,11 @@ impl Host for Machine {
 
     fn is_link(&self, path: &Path) -> bool {
         self.links.iter().any(|link| path.ends_with(link))
+    }
+
+    fn fingerprint(&self, path: &Path) -> Result<Option<String>, String> {
+        let below = Vec::from_iter(self.files.iter().filter(|(own, _)| Path::new(own).starts_with(path)));
+        Ok((!below.is_empty()).then(|| format!("{below:?}")))
     }
 }
 

@@ -31,13 +31,13 @@ fn a_misspelled_key_a_cycle_and_an_undeclared_volume_are_refused_together() {
 fn each_unsupported_setting_of_a_service_has_its_path() {
     for (keys, path, part) in [
         ("extends: {service: a}", "extends", "no service 'a'"),
-        ("volumes_from: [a]", "volumes_from", "over the network"),
+        ("volumes_from: [a]", "volumes_from", "named volume"),
         ("network_mode: 'service:db'", "network_mode", "by name"),
         ("networks: {default: {ipv4_address: 10.0.0.2}}", "networks.default.ipv4_address", "by its name"),
         ("networks: [back]", "networks.back", "top-level networks"),
         ("container_name: a b", "container_name", "DNS name"),
         ("ipc: host", "ipc", "pod"),
-        ("sysctls: [a=1]", "sysctls", "on the agents"),
+        ("sysctls: [a=1]", "sysctls.a", "on the agents"),
         ("security_opt: ['no-new-privileges:true', label=disable, x]", "security_opt[2]", "seccomp"),
         (
             "deploy: {placement: {constraints: [node.id == a]}}",
@@ -46,10 +46,10 @@ fn each_unsupported_setting_of_a_service_has_its_path() {
         ),
         ("deploy: {update_config: {order: first}}", "deploy.update_config.order", "start-first"),
         ("runtime: runsc", "runtime", "remove it"),
-        ("extra_hosts: ['a:10.0.0.1']", "extra_hosts", "alias"),
+        ("extra_hosts: [a]", "extra_hosts[0]", "NAME:ADDRESS"),
         ("dns: 10.0.0.1", "dns", "DNS settings"),
         ("pid: 'service:a'", "pid", "pod"),
-        ("read_only: true", "read_only", "remove it"),
+        ("platform: windows/amd64", "platform", "linux/amd64"),
         ("gpus: all", "gpus", "write a number"),
         ("gpus: [{device_ids: ['0']}]", "gpus[0].device_ids", "count"),
         ("gpus: [{count: 1, capabilities: [tpu]}]", "gpus[0].capabilities[0]", "write `gpu`"),
@@ -75,7 +75,6 @@ fn each_unsupported_setting_of_a_service_has_its_path() {
         ("volumes: [':/media']", "volumes[0]", "check its variables"),
         ("volumes: ['/a:b']", "volumes[0]", "not absolute"),
         ("volumes: ['/a:/b:shared']", "volumes[0]", "'shared'"),
-        ("volumes: [/a, /a/b]", "volumes[1]", "inside the volume at /a"),
         ("x-proffer: {id: /other/web}", "x-proffer.id", "--project"),
     ] {
         web(keys).assert_refused(&[(&format!("services.web.{path}"), part)]);
@@ -94,19 +93,17 @@ fn what_services_would_share_is_refused() {
         ("networks.front.internal", "remove it"),
         ("services.a_b", "the id /shop/a-b"),
         ("services.a_b.ports[0]", "also published by services.a-b.ports[0]"),
-        ("services.a_b.volumes[0]", "also mounted by services.a-b.volumes[0]"),
-        ("services.c.volumes[0]", "replicas"),
-        ("volumes.v.external", "volume restore"),
+
         ("volumes.w.driver", "remove it"),
         ("volumes.w.driver_opts", "remove it"),
     ]);
 }
 
 #[test]
-fn a_job_has_one_task_and_no_named_volume() {
+fn a_job_has_one_task() {
     web("depends_on: {init: {condition: service_completed_successfully}}")
         .then("services: {init: {image: x, scale: 2, volumes: ['v:/v']}}\nvolumes: {v: }")
-        .assert_refused(&[("services.init", "runs once"), ("services.init.volumes[0]", "by a job")]);
+        .assert_refused(&[("services.init", "runs once")]);
 }
 
 #[test]
@@ -115,12 +112,9 @@ fn a_project_name_has_at_most_a_role_and_a_name() {
 }
 
 #[test]
-fn files_that_cannot_or_must_not_be_copied_are_refused() {
+fn a_global_service_can_only_mount_files_that_can_be_copied() {
     let mount = |path: &str| {
-        let mut machine = web(&format!("volumes: ['{path}:/x'], secrets: [s]"))
-            .then("secrets: {s: {file: keys/s}}")
-            .file("keys/s", "secret")
-            .file("app/.env", "A=secret")
+        let mut machine = web(&format!("volumes: ['{path}:/x'], deploy: {{mode: global}}"))
             .file("large", vec![b'a'; 65_537])
             .file("img/a.png", b"\x89PNG")
             .file("site/link", "secret");
@@ -131,14 +125,11 @@ fn files_that_cannot_or_must_not_be_copied_are_refused() {
         ("./missing", "'./missing' does not exist"),
         ("./large", "larger than 64 KiB"),
         ("./img", "'./img/a.png' is not UTF-8"),
-        ("./keys", "'./keys/s' holds variables or a secret"),
-        ("./app", "'./app/.env' holds variables or a secret"),
-        ("./app/.env", "holds variables or a secret"),
         ("./site", "symbolic link"),
     ] {
         mount(path).assert_refused(&[("services.web.volumes[0]", part)]);
     }
-    web("volumes: ['./a:/a', './a:/b', '/srv:/c', './b:/c/b']")
+    web("volumes: ['./a:/a', './a:/b', '/srv:/c', './b:/c/b'], deploy: {mode: global}")
         .file("a", vec![b'a'; 40_000])
         .file("b", "b")
         .assert_refused(&[

@@ -22,10 +22,19 @@ const STANDARD_NAMES: [&str; 4] =
 /// What the files hold.
 pub(in crate::cmd::service) enum Definition {
     Marathon(Vec<u8>),
-    Compose(Box<Project>),
+    Compose(Box<Files>),
 }
 
-struct ThisMachine;
+/// A Compose project that is yet to be translated.
+pub(in crate::cmd::service) struct Files {
+    pub(super) input: Input,
+    pub(super) host: ThisMachine,
+}
+
+#[derive(Default)]
+pub(super) struct ThisMachine {
+    pub(super) trees: super::trees::Trees,
+}
 
 impl Host for ThisMachine {
     fn variable(&self, name: &str) -> Option<String> {
@@ -55,6 +64,10 @@ impl Host for ThisMachine {
 
     fn is_link(&self, path: &Path) -> bool {
         path.is_symlink()
+    }
+
+    fn fingerprint(&self, path: &Path) -> Result<Option<String>, String> {
+        Ok(self.trees.get(path)?.fingerprint())
     }
 }
 
@@ -89,7 +102,7 @@ fn paths(args: &FileArgs, env_files: &[Source]) -> Result<(PathBuf, Vec<PathBuf>
     let mut first = args.file.clone();
     if first.is_dir() {
         let input = Input { directory: first.clone(), env_files: env_files.to_vec(), ..Input::default() };
-        if let [first, rest @ ..] = &proffer_compose::listed_files(&input, &ThisMachine)[..] {
+        if let [first, rest @ ..] = &proffer_compose::listed_files(&input, &ThisMachine::default())[..] {
             return Ok((first.clone(), [rest, &args.more].concat()));
         }
         first =
@@ -105,9 +118,16 @@ fn paths(args: &FileArgs, env_files: &[Source]) -> Result<(PathBuf, Vec<PathBuf>
     Ok((first, args.more.iter().cloned().chain(automatic).collect()))
 }
 
-/// Prints the warnings about a Compose project.
 pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failure> {
     let env_files: Vec<_> = args.env_file.iter().map(|path| source(path)).collect::<Result<_, _>>()?;
+    if args.file == Path::new(".")
+        && rustix::fs::fstat(std::io::stdin())
+            .is_ok_and(|it| rustix::fs::FileType::from_raw_mode(it.st_mode).is_file())
+        && std::env::args_os().all(|arg| Path::new(&arg) != args.file)
+    {
+        return Err(Failure::new(Code::Usage, "standard input is a file, but no FILE is named")
+            .next("write - to read it, or . for the project in this directory"));
+    }
     let (file, more) = paths(args, &env_files)?;
     let first = source(&file)?;
     if file != args.file {
@@ -134,18 +154,28 @@ pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failu
         project: args.project.clone(),
         profiles: args.profile.clone(),
         env_files,
+        ..Input::default()
     };
-    let project = proffer_compose::translate(&input, &ThisMachine).map_err(|refusals| {
-        let lines = String::from_iter(refusals.0.iter().map(|it| format!("\n  {}", clean(&it.to_string()))));
-        Failure::new(
-            Code::Usage,
-            format!("the Compose project cannot be deployed, and nothing was changed{lines}"),
-        )
-    })?;
+    Ok(Definition::Compose(Box::new(Files { input, host: ThisMachine::default() })))
+}
+
+impl Files {
+    pub(super) fn translate(&self) -> Result<Project, Failure> {
+        proffer_compose::translate(&self.input, &self.host).map_err(|refusals| {
+            let lines =
+                String::from_iter(refusals.0.iter().map(|it| format!("\n  {}", clean(&it.to_string()))));
+            Failure::new(
+                Code::Usage,
+                format!("the Compose project cannot be deployed, and nothing was changed{lines}"),
+            )
+        })
+    }
+}
+
+pub(super) fn warn(project: &Project) {
     for line in grouped(&project.warnings) {
         tell!("proffer: warning: {}", clean(&line));
     }
-    Ok(Definition::Compose(Box::new(project)))
 }
 
 pub(in crate::cmd::service) fn not_compose(what: &str) -> Failure {
@@ -206,7 +236,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("fifo");
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
-        assert!(ThisMachine.open(&path).is_err());
-        assert_eq!(ThisMachine.open(dir.path()), Ok(Entry::Directory(vec!["fifo".into()])));
+        assert!(ThisMachine::default().open(&path).is_err());
+        assert_eq!(ThisMachine::default().open(dir.path()), Ok(Entry::Directory(vec!["fifo".into()])));
     }
 }

@@ -5,6 +5,9 @@ mod orphans;
 pub(super) mod removal;
 mod shared;
 mod sites;
+mod storage;
+mod survey;
+mod trees;
 
 use proffer_client::access::{self, Order, PutSecret};
 use proffer_client::networks::{NewNetwork, admits};
@@ -16,9 +19,10 @@ use proffer_types::access::{Permission, Protection, Subtree};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use self::files::Definition;
+use self::files::{Definition, Files};
 use self::orphans::Orphans;
 use self::sites::Sites;
+use self::storage::Storage;
 use super::{announce, apply, get, preview, wait};
 use crate::args::service::{AddArgs, FileArgs};
 use crate::cmd::auth::advice;
@@ -49,10 +53,12 @@ struct Port {
 
 /// Prints the definitions. Secrets appear only by name.
 pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
-    let Definition::Compose(project) = files::read(args)? else {
+    let Definition::Compose(files) = files::read(args)? else {
         return Err(Failure::new(Code::Usage, "the file is already in Marathon's JSON")
             .next("use `proffer service add`"));
     };
+    let project = files.translate()?;
+    files::warn(&project);
     let mut group = project.definition();
     if project.jobs().next().is_some() {
         group["jobs"] = project.jobs().cloned().collect();
@@ -62,20 +68,25 @@ pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
 
 pub(super) async fn add(
     cluster: &Cluster,
-    project: &Project,
+    mut files: Files,
     args: &AddArgs,
     out: &Out,
 ) -> Result<u8, Failure> {
     let AddArgs { change, prune, .. } = *args;
-    // Whatever the cluster refuses must be known before the first step.
-    let planned = preview(cluster, project.definition().to_string().into_bytes(), change).await;
-    let mut planned = planned.map_err(|failure| match failure.code {
-        Code::Denied if project.group.parent().is_root() => failure.next(format!(
+    let draft = files.translate()?;
+    let advise = |failure: Failure| match failure.code {
+        Code::Denied if draft.group.parent().is_root() => failure.next(format!(
             "the project's name is its role; to use another, add --project ROLE/{}",
-            project.name()
+            draft.name()
         )),
         _ => failure,
-    })?;
+    };
+    Box::pin(survey::complete(cluster, &mut files, &draft, args)).await.map_err(advise)?;
+    let project = &files.translate()?;
+    files::warn(project);
+    // Whatever the cluster refuses must be known before the first step.
+    let mut planned =
+        preview(cluster, project.definition().to_string().into_bytes(), change).await.map_err(advise)?;
     // The command creates the project's network itself.
     let advice = project.network.as_ref().map(|name| format!("proffer network create {name} "));
     for warning in
@@ -92,8 +103,16 @@ pub(super) async fn add(
         orphans.warn();
     }
     let mut sites = Box::pin(Sites::check(cluster, project)).await?;
+    let storage = Box::pin(Storage::check(cluster, &files, project, args)).await?;
     if args.dry_run {
-        return dry_run(project, planned, &if prune { orphans.ids() } else { Vec::new() }, out).map(|()| 0);
+        return dry_run(
+            project,
+            planned,
+            &if prune { orphans.ids() } else { Vec::new() },
+            &storage.changes(),
+            out,
+        )
+        .map(|()| 0);
     }
     if let Some(id) = planned.replaces.first().filter(|_| planned.needs_force) {
         return Err(Failure::new(Code::Conflict, "a deployment is still changing the project's services")
@@ -101,6 +120,10 @@ pub(super) async fn add(
                 "`proffer deployment show {}` shows its progress; --force replaces it",
                 clean(id)
             )));
+    }
+    if let code @ 1.. = Box::pin(storage.apply()).await? {
+        tell!("  {INCOMPLETE}");
+        return Ok(code);
     }
     if let Some(name) = &project.network {
         let role = role_of(project)?;
@@ -147,6 +170,7 @@ pub(super) async fn add(
         all.services.extend(changed.services);
         all.created.extend(changed.created);
         all.warnings.extend(changed.warnings);
+        all.kept_volumes.extend(changed.kept_volumes);
     }
 
     let mut removed = Vec::new();
@@ -154,6 +178,8 @@ pub(super) async fn add(
         all.kept_volumes.extend(orphans.remove_rest(cluster).await?);
         removed = orphans.ids();
     }
+    all.kept_volumes
+        .retain(|name| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it)));
     let ports = ports(cluster, project, &mut all.warnings).await?;
     let added = Added { changed: &all, jobs: project.jobs().map(|job| &job["id"]).collect(), ports, removed };
     let ports = added.ports.iter().map(|Port { service, container_port, edge_port }| {
@@ -198,13 +224,20 @@ async fn require_permissions(cluster: &Cluster, project: &Project) -> Result<(),
     advice::require(cluster, needs, None).await
 }
 
-fn dry_run(project: &Project, planned: Preview, removed: &[String], out: &Out) -> Result<(), Failure> {
+fn dry_run(
+    project: &Project,
+    planned: Preview,
+    removed: &[String],
+    storage: &[String],
+    out: &Out,
+) -> Result<(), Failure> {
     for warning in &planned.warnings {
         tell!("proffer: warning: {}", clean(warning));
     }
     let secrets = Vec::from_iter(project.secrets.keys().map(|name| format!("{}/{name}", project.role())));
     let jobs = Vec::from_iter(project.jobs().filter_map(|job| job["id"].as_str()));
     let lines = (secrets.iter().map(|name| format!("secret {name} is stored\n")))
+        .chain(storage.iter().map(|line| clean(line) + "\n"))
         .chain(jobs.iter().map(|id| format!("job {id} is run\n")))
         .chain(removed.iter().map(|id| format!("{} is removed\n", clean(id))));
     let (more, mut text) = (String::from_iter(lines), render::preview::text(&planned));
@@ -215,6 +248,7 @@ fn dry_run(project: &Project, planned: Preview, removed: &[String], out: &Out) -
     }
     let mut record = json!(planned);
     (record["secrets"], record["jobs"], record["removed"]) = (json!(secrets), json!(jobs), json!(removed));
+    record["storage"] = json!(storage);
     out.said(&record, &text)
 }
 
