@@ -81,7 +81,13 @@ pub(super) async fn add(
         )),
         _ => failure,
     };
-    Box::pin(survey::complete(cluster, &mut files, &draft, args)).await.map_err(advise)?;
+    if let Err(failure) = Box::pin(survey::complete(cluster, &mut files, &draft, args)).await {
+        // A missing permission comes before an unreadable image, as in a dry run.
+        if failure.code == Code::Conflict {
+            require_permissions(cluster, &draft).await?;
+        }
+        return Err(advise(failure));
+    }
     let project = &files.translate()?;
     files::warn(project);
     // Whatever the cluster refuses must be known before the first step.
