@@ -695,16 +695,7 @@ impl AdminService for Admin {
         request: Request<pb::InspectImageRequest>,
     ) -> Result<Response<pb::InspectImageResponse>, Status> {
         let sight = connection(&request)?.sight();
-        let request = request.into_inner();
-        let role = proffer_types::Role::new(&request.role)
-            .map_err(|why| Status::invalid_argument(format!("role: {why}")))?;
-        // The agent uses the role's registry credentials.
-        let object = proffer_types::Object::Role { role: &role, own: true, user: None };
-        sight.check(proffer_types::Action::Launch, object).map_err(|denied| status::denied(&denied))?;
-        let target = relay::agent(request.agent_id)?;
-        let link = self.relay.open(sight, target, DataAction::ReadImages, Ask::InspectImage(request)).await?;
-        let pick = |answer| if let Answer::InspectImage(image) = answer { Some(image) } else { None };
-        Ok(Response::new(relay::answer(link, pick).await?))
+        super::images::inspect(&self.relay, sight, request.into_inner()).await.map(Response::new)
     }
 
     async fn pull_image(

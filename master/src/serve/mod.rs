@@ -9,6 +9,7 @@ mod agent_keys;
 mod backups;
 mod body;
 mod gate;
+mod images;
 mod listing;
 mod mesos;
 mod networks;
