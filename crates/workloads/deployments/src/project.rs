@@ -130,7 +130,7 @@ impl Project<'_> {
         Ok(plan)
     }
 
-    /// What would be free without the project's resident instances, which are placed anew.
+    /// What would be free without the project's instances that mount volumes, because the plan counts them again.
     fn free(&self) -> BTreeMap<AgentId, Pools> {
         let mut free = BTreeMap::from_iter(self.actual.agents().map(|agent| (agent.id, agent.free.clone())));
         for spec in self.deployed().filter(|spec| spec.mounts().next().is_some()) {
