@@ -81,14 +81,15 @@ async fn plugins_connect_tasks_and_keep_no_address_after_faults() {
     one.connect(server).await;
     good(cli(&cluster, "kill one").await);
     until_true("its address is free", LIMIT, || leased("site") == 1).await;
+    // The agent unmounts and removes the pin only after DEL.
+    let pins = cluster.agents[0].dir.with_file_name("run").join("cni");
+    until_true("its pin is gone", LIMIT, || fs::read_dir(&pins).expect("its pins").count() == 1).await;
 
     // A reboot takes the tasks, the mounts and the runtime directory, and leaves the records on the disk.
     cluster.agents[0].kill();
     let (records, aside) = (cluster.agents[0].dir.join("cni"), cluster.dir().join("aside"));
     fs::rename(&records, &aside).expect("ours");
-    for pin in
-        fs::read_dir(cluster.agents[0].dir.with_file_name("run").join("cni")).expect("its pins").flatten()
-    {
+    for pin in fs::read_dir(&pins).expect("its pins").flatten() {
         nix::mount::umount2(&pin.path(), nix::mount::MntFlags::MNT_DETACH).expect("the agent's mount");
         fs::remove_file(pin.path()).expect("ours");
     }
