@@ -52,6 +52,9 @@ pub struct Flags {
     /// Require TLS and authentication. A new cluster generates its own keys; `proffer init` sets this
     #[arg(long, env = "PROFFER_SECURE", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     secure: Option<String>,
+    /// Accept secrets although the cluster is not secured, and store them in plain text; `proffer dev` sets this
+    #[arg(long, env = "PROFFER_UNENCRYPTED_SECRETS", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
+    unencrypted_secrets: Option<String>,
     /// Directory for this master's keys [default: `DATA_DIR-keys`, next to the data directory]
     #[arg(long, env = "PROFFER_KEYS_DIR", value_name = "DIR")]
     keys_dir: Option<String>,
@@ -169,6 +172,8 @@ pub struct Config {
     pub insecure: bool,
     /// Whether plaintext is refused from the first moment.
     pub secure: bool,
+    /// Accepts secrets although the cluster is not secured.
+    pub unencrypted_secrets: bool,
     /// Where this master's keys are kept.
     pub keys_dir: PathBuf,
     /// Where `proffer-services` finds its token and the masters.
@@ -243,6 +248,7 @@ impl Config {
             join: reader.get("join", parse_bool).unwrap_or(false),
             insecure: reader.get("insecure", parse_bool).unwrap_or(false),
             secure: reader.get("secure", parse_bool).unwrap_or(false),
+            unencrypted_secrets: reader.get("unencrypted-secrets", parse_bool).unwrap_or(false),
             heartbeat_ms: reader
                 .get("heartbeat-ms", |text| parse_number(text, 100, 600_000))
                 .unwrap_or(limits::HEARTBEAT_MS),
@@ -365,6 +371,7 @@ impl Flags {
             ("join", &self.join),
             ("insecure", &self.insecure),
             ("secure", &self.secure),
+            ("unencrypted-secrets", &self.unencrypted_secrets),
             ("keys-dir", &self.keys_dir),
             ("services-dir", &self.services_dir),
             ("heartbeat-ms", &self.heartbeat_ms),

@@ -49,6 +49,7 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
     let security = Security::open(security::Settings {
         master: MasterId(config.id),
         secure: config.secure,
+        unencrypted_secrets: config.unencrypted_secrets,
         keys_dir: config.keys_dir.clone(),
         names: config.names(),
     })?;

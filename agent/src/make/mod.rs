@@ -94,8 +94,10 @@ pub(crate) enum Unmade {
         "the image names more than {VOLUMES_MAX} volumes, or paths of more than {DIRS_BYTES_MAX} bytes; build it with fewer"
     )]
     Volumes,
-    #[error("only an agent of a secured cluster gets secrets: see `proffer init`")]
-    NoKeys,
+    #[error(
+        "{0}; outside `proffer dev`, only an agent of a secured cluster gets secrets: see `proffer init`"
+    )]
+    NoKeys(String),
     #[error(
         "the secret for the variable {0} is not UTF-8 or contains a NUL byte; pass it as a file with --secret"
     )]
@@ -243,7 +245,7 @@ impl Makers {
                             Reason::LaunchFailed
                         }
                         // The same reason whichever of its makers finds the secret missing.
-                        _ if matches!(error, Unmade::NoKeys | Unmade::Secrets(_) | Unmade::Fill(_)) => {
+                        _ if matches!(error, Unmade::NoKeys(_) | Unmade::Secrets(_) | Unmade::Fill(_)) => {
                             Reason::ContainerRefused
                         }
                         Need::Fetch => Reason::DownloadFailed,
@@ -365,11 +367,16 @@ impl Makers {
 
 /// The values of all secrets of a launch, in the order of `all_secrets`. Waits while no master leads.
 async fn secret_values(masters: &[String], keys: &Keys, launch: LaunchId) -> Result<Vec<Vec<u8>>, Unmade> {
-    let credentials = keys.credentials().ok_or(Unmade::NoKeys)?;
+    let credentials = keys.credentials();
     loop {
         let masters = crate::session::masters::known(keys.work_dir(), masters);
-        match access::secrets(&masters, credentials.clone(), launch).await {
+        let client = credentials
+            .clone()
+            .into_iter()
+            .fold(proffer_client::AdminClient::new(&masters), |client, own| client.with_credentials(own));
+        match access::secrets_from(&client, launch).await {
             Err(admin::Error::Unavailable { .. }) => tokio::time::sleep(ASK_AGAIN).await,
+            Err(error) if credentials.is_none() => return Err(Unmade::NoKeys(error.to_string())),
             answer => return Ok(answer?),
         }
     }

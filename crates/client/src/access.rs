@@ -107,7 +107,15 @@ pub async fn secrets(
     credentials: Credentials,
     launch: LaunchId,
 ) -> Result<Vec<Vec<u8>>, Error> {
-    let client = AdminClient::new(masters).with_credentials(credentials);
+    secrets_from(&AdminClient::new(masters).with_credentials(credentials), launch).await
+}
+
+/// The same with any client, such as one without credentials.
+///
+/// # Errors
+/// As for [`secrets`].
+#[doc(hidden)]
+pub async fn secrets_from(client: &AdminClient, launch: LaunchId) -> Result<Vec<Vec<u8>>, Error> {
     let request = GetSecretsRequest { launch_id: launch.0 };
     let service = |channel| AgentServiceClient::new(channel).max_decoding_message_size(RECEIVE_BYTES_MAX);
     let answer = client.ask_any("get secrets", async |c| service(c).get_secrets(request).await).await?;

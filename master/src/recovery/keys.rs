@@ -60,7 +60,15 @@ pub(super) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<ClusterKey>> {
 pub(super) fn needed(registry: &Registry) -> BTreeSet<u32> {
     let access = registry.access();
     let signer = access.authorities().last().map(|authority| authority.sealed_with);
-    signer.into_iter().chain(access.secrets().map(|secret| secret.sealed_with)).collect()
+    signer
+        .into_iter()
+        .chain(
+            access
+                .secrets()
+                .map(|secret| secret.sealed_with)
+                .filter(|key| *key != proffer_types::access::Secret::UNENCRYPTED),
+        )
+        .collect()
 }
 
 /// The error for a cluster key that is not among `keys`.

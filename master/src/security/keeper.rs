@@ -330,6 +330,11 @@ impl Keeper {
         Ok(token.text())
     }
 
+    /// Whether the cluster is not secured, and accepts secrets all the same.
+    pub(crate) fn stores_unencrypted(&self) -> bool {
+        self.security.settings().unencrypted_secrets && self.security.current().protection == Protection::Off
+    }
+
     /// Seals a secret for the log. The version is not part of it: the log counts it when the entry is applied.
     pub(crate) async fn seal(
         &self,
@@ -337,6 +342,9 @@ impl Keeper {
         name: &str,
         value: &[u8],
     ) -> Result<(Vec<u8>, u32), Refusal> {
+        if self.stores_unencrypted() {
+            return Ok((value.to_vec(), Secret::UNENCRYPTED));
+        }
         let keyring = self.keyring().await?;
         let name = format!("{role}/{name}");
         let context = Context { cluster: keyring.cluster, kind: "secret", name: &name, version: 0 };
@@ -381,6 +389,9 @@ impl Keeper {
 
     /// **The value** of a secret.
     pub(crate) async fn open_secret(&self, secret: &Secret) -> Result<Vec<u8>, Refusal> {
+        if secret.sealed_with == Secret::UNENCRYPTED {
+            return Ok(secret.sealed.clone());
+        }
         open_secret(&self.keyring().await?, secret)
     }
 
@@ -391,6 +402,9 @@ impl Keeper {
 }
 
 fn open_secret(keyring: &Keyring, secret: &Secret) -> Result<Vec<u8>, Refusal> {
+    if secret.sealed_with == Secret::UNENCRYPTED {
+        return Ok(secret.sealed.clone());
+    }
     let name = format!("{}/{}", secret.role, secret.name);
     let context = Context { cluster: keyring.cluster, kind: "secret", name: &name, version: 0 };
     let value = keyring.open_sealed(&context, &secret.sealed);

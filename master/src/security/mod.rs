@@ -45,6 +45,8 @@ pub struct Settings {
     pub master: MasterId,
     /// Refuses plaintext, whatever the log says.
     pub secure: bool,
+    /// Accepts secrets while the cluster has no keys.
+    pub unencrypted_secrets: bool,
     /// Where its keys are.
     pub keys_dir: PathBuf,
     /// The hosts by which it is reached.
@@ -153,7 +155,14 @@ impl Security {
     /// For a cluster that asks nobody who he is.
     pub(crate) fn none() -> Self {
         let (master, keys_dir) = (MasterId(1), "/nonexistent/proffer-keys".into());
-        Self::open(Settings { master, secure: false, keys_dir, names: Vec::new() }).expect("no keys to read")
+        Self::open(Settings {
+            master,
+            secure: false,
+            unencrypted_secrets: false,
+            keys_dir,
+            names: Vec::new(),
+        })
+        .expect("no keys to read")
     }
 
     /// Reads the certificate for browsers, and its key.

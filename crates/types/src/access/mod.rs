@@ -459,6 +459,11 @@ pub struct Secret {
     pub wall_ms: u64,
 }
 
+impl Secret {
+    /// The `sealed_with` of a value that a cluster without keys has stored. It is encrypted once there are keys.
+    pub const UNENCRYPTED: u32 = 0;
+}
+
 /// A change of what is above.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[doc(hidden)]

@@ -206,7 +206,9 @@ impl AccessService for Access {
         may_change_some(&connection, is_secret)?;
         let call = from_proto::admin_call(request.call).map_err(|error| status::malformed(&error))?;
         let order = request.order.ok_or_else(|| invalid("order", "it is missing"))?;
-        if *connection.rights() == Rights::Open && !matches!(order, Order::Secure(_)) {
+        let needs_no_keys =
+            matches!(order, Order::Secure(_)) || (is_secret && self.keeper.stores_unencrypted());
+        if *connection.rights() == Rights::Open && !needs_no_keys {
             return Err(refused(KeyRefusal::Open));
         }
         let state = self.handle.state().await.map_err(|refused| status::refused(&refused))?;
