@@ -201,6 +201,7 @@ impl Checked {
                 dropped: privileges.dropped,
                 unconfined: privileges.unconfined,
                 host_pids: privileges.host_pids,
+                binds_low_ports: privileges.binds_low_ports,
             },
             leaves_namespace_clean,
             sandbox: None,

@@ -82,6 +82,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         dropped: access.dropped(),
         unconfined: access.privileged,
         host_pids: access.host_pid,
+        binds_low_ports: false,
     };
     let default_user = if privileges.has_capabilities() { "root" } else { order.framework_user.as_str() };
     ContainerSpec {

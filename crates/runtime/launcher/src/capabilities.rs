@@ -22,7 +22,7 @@ const KILL: Set = 1 << 5;
 const SETGID: Set = 1 << 6;
 const SETUID: Set = 1 << 7;
 const SETPCAP: Set = 1 << 8;
-const NET_BIND_SERVICE: Set = 1 << 10;
+pub(crate) const NET_BIND_SERVICE: Set = 1 << 10;
 const SYS_CHROOT: Set = 1 << 18;
 const AUDIT_WRITE: Set = 1 << 29;
 const SETFCAP: Set = 1 << 31;
@@ -58,6 +58,8 @@ pub struct Privileges {
     pub unconfined: bool,
     /// The container has no PID namespace, so its init is a subreaper. Cannot be combined with `no_init`.
     pub host_pids: bool,
+    /// A user other than root has `NET_BIND_SERVICE`, as an ambient capability.
+    pub binds_low_ports: bool,
 }
 
 impl Privileges {
@@ -97,10 +99,20 @@ pub(crate) fn bound(keep: Set) -> Result<(), Errno> {
 
 /// Makes `set` the effective and permitted capabilities of this thread, and leaves none inheritable.
 pub(crate) fn limit_to(set: Set) -> Result<(), Errno> {
+    write(set, NONE)
+}
+
+/// The same, and `NET_BIND_SERVICE` survives execve(2) although the user is not root.
+pub(crate) fn pass_on_low_ports(set: Set) -> Result<(), Errno> {
+    write(set, NET_BIND_SERVICE)?;
+    sys::ambient_raise(NET_BIND_SERVICE.trailing_zeros().into())
+}
+
+fn write(set: Set, inheritable: Set) -> Result<(), Errno> {
     let header = Header { version: VERSION_3, pid: 0 };
     let (low, high) = (set as u32, (set >> 32) as u32);
     // Effective, permitted and inheritable: the lower halves, then the upper ones.
-    let sets = [low, low, 0, high, high, 0];
+    let sets = [low, low, inheritable as u32, high, high, (inheritable >> 32) as u32];
     // SAFETY: version 3 takes two triples of 32-bit words.
     sys::check(unsafe { libc::syscall(libc::SYS_capset, std::ptr::from_ref(&header), sets.as_ptr()) })
         .map(drop)

@@ -342,16 +342,23 @@ fn drop_privileges(plan: &Plan) -> Result<(), Failed> {
         step(Step::BoundingSet, capabilities::bound(plan.capabilities))?;
     }
     step(Step::Ambient, sys::ambient_clear())?;
+    let binds_low_ports = plan.uid != 0 && plan.capabilities == capabilities::NET_BIND_SERVICE;
+    if binds_low_ports {
+        step(Step::Capset, sys::prctl(libc::PR_SET_KEEPCAPS, 1))?;
+    }
     if plan.privileged {
         step(Step::Setresgid, sys::setresgid(plan.gid))?;
         step(Step::Setresuid, sys::setresuid(plan.uid))?;
     }
-    // The inheritable set is emptied always (CVE-2022-29162). What execve(2) gives user 0 is what it has here, for that is all
+    // The inheritable set is emptied (CVE-2022-29162). What execve(2) gives user 0 is what it has here, for that is all
     // that the bounding set leaves and no_new_privs adds nothing.
     // So init keeps what it needs even if the task has dropped that.
     let of_init =
         if plan.capabilities == capabilities::NONE { capabilities::NONE } else { capabilities::OF_INIT };
     step(Step::Capset, capabilities::limit_to(plan.capabilities | of_init))?;
+    if binds_low_ports {
+        step(Step::Capset, capabilities::pass_on_low_ports(plan.capabilities | of_init))?;
+    }
     // Changing the user has reset the dumpable flag to the system's default.
     step(Step::Dumpable, sys::prctl(libc::PR_SET_DUMPABLE, 0)).map(drop)
 }

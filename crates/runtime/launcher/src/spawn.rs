@@ -51,7 +51,13 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
         sandbox,
         mounts,
         inherited: inherited.iter().map(AsRawFd::as_raw_fd).collect(),
-        capabilities: if request.uid == 0 { root_capabilities(request) } else { capabilities::NONE },
+        capabilities: match request.uid {
+            0 => root_capabilities(request),
+            _ if request.privileges.binds_low_ports => {
+                capabilities::NET_BIND_SERVICE & capabilities::permitted()
+            }
+            _ => capabilities::NONE,
+        },
         ..Extra::default()
     };
     let prepared = prepare(request, &extra)?;

@@ -221,10 +221,18 @@ pub(crate) fn prctl(option: c_int, value: c_ulong) -> Result<c_int, Errno> {
 }
 
 pub(crate) fn ambient_clear() -> Result<(), Errno> {
-    let clear = libc::PR_CAP_AMBIENT_CLEAR_ALL as c_ulong;
+    ambient(libc::PR_CAP_AMBIENT_CLEAR_ALL, 0)
+}
+
+pub(crate) fn ambient_raise(capability: c_ulong) -> Result<(), Errno> {
+    ambient(libc::PR_CAP_AMBIENT_RAISE, capability)
+}
+
+fn ambient(operation: c_int, capability: c_ulong) -> Result<(), Errno> {
     // SAFETY: integers only.
-    let result =
-        unsafe { libc::prctl(libc::PR_CAP_AMBIENT, clear, 0 as c_ulong, 0 as c_ulong, 0 as c_ulong) };
+    let result = unsafe {
+        libc::prctl(libc::PR_CAP_AMBIENT, operation as c_ulong, capability, 0 as c_ulong, 0 as c_ulong)
+    };
     check_int(result).map(drop)
 }
 

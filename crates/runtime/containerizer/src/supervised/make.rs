@@ -167,7 +167,8 @@ impl Machine {
             message: why.to_string(),
             no_room: false,
         })?;
-        if spec.role.is_edge() && ids.is_none() && self.options.isolation == Isolation::Linux {
+        let is_edge = spec.role.is_edge() && ids.is_none() && self.options.isolation == Isolation::Linux;
+        if is_edge {
             account.gid = crate::overlay::EDGE_GROUP;
         }
         if spec.privileges.has_capabilities() && account.uid != 0 {
@@ -185,6 +186,8 @@ impl Machine {
             // Its files belong to the user that it runs as. With the node's ids, that is not the image's user.
             (image.uid, image.gid) = (account.uid, account.gid);
         }
+        // The proxy's ports change while it runs, so it cannot inherit all its sockets.
+        parts.spec.privileges.binds_low_ports = is_edge;
         parts.granted = Some(Granted { features, ids, account });
         Ok(())
     }
