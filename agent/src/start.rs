@@ -90,6 +90,11 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         info.features.insert(features::NAMED_NETWORKS.to_owned());
         info.features.extend(config.cni.names().map(|name| proffer_types::network::cni_feature(&name)));
     }
+    let has_default_ports =
+        info.resources.filter(|attribution| attribution.role().is_some()).ports().is_empty();
+    if (config.public || config.edge) && config.edge_any_port.unwrap_or(has_default_ports) {
+        info.features.insert(features::EDGE_ANY_PORT.to_owned());
+    }
     if config.public {
         crate::public::make_public(&mut info);
     } else if config.edge {

@@ -35,6 +35,10 @@ pub struct Flags {
     /// Run the edge proxy on this agent, beside ordinary tasks. A public agent always does
     #[arg(long, env = "PROFFER_EDGE", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
     edge: Option<String>,
+    /// Let the edge proxy also listen on the ports that are not in --resources [default: true, unless --resources
+    /// reserves ports]
+    #[arg(long, env = "PROFFER_EDGE_ANY_PORT", num_args = 0..=1, default_missing_value = "true", value_name = "true|false")]
+    edge_any_port: Option<String>,
     /// IP address at which this node's tasks are reached, used in offers, DNS and the edge proxy [default: the local
     /// address of the route to the masters]
     #[arg(long, env = "PROFFER_ADVERTISE", value_name = "ADDRESS")]
@@ -200,6 +204,7 @@ impl Flags {
             ("resources", &self.resources),
             ("public", &self.public),
             ("edge", &self.edge),
+            ("edge-any-port", &self.edge_any_port),
             ("advertise", &self.advertise),
             ("attributes", &self.attributes),
             ("hostname", &self.hostname),

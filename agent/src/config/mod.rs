@@ -63,6 +63,8 @@ pub struct Config {
     pub public: bool,
     /// Whether it runs the edge proxy without being public.
     pub edge: bool,
+    /// Whether the edge proxy may listen on ports that are not among the resources; by default, unless they reserve ports.
+    pub edge_any_port: Option<bool>,
     /// The address at which tasks are reached; `None` to detect it.
     pub advertise: Option<IpAddr>,
     /// Facts about the node.
@@ -159,6 +161,7 @@ impl Config {
             runtime_dir: reader.get("runtime-dir", parse_dir).unwrap_or(defaults.runtime_dir),
             resources: devices::read_resources(reader, &mut declared),
             edge: reader.get("edge", parse_bool).unwrap_or(false),
+            edge_any_port: reader.get("edge-any-port", parse_bool),
             public: reader.get("public", parse_bool).unwrap_or(false),
             advertise: reader.get("advertise", advertise::parse),
             attributes: reader.get_list("attributes", ";", parse_attributes).unwrap_or_default(),
@@ -331,6 +334,7 @@ impl Default for Config {
             resources: None,
             public: false,
             edge: false,
+            edge_any_port: None,
             advertise: None,
             attributes: BTreeMap::new(),
             hostname: None,

@@ -231,7 +231,9 @@ struct Serving {
 }
 
 fn overlay_records<'a>(all: impl IntoIterator<Item = &'a pb::EndpointRecord>) -> BTreeMap<u64, Record> {
-    let has_rules = |it: &pb::MemberRecord| !it.stable_names.is_empty() || !it.edge_ports.is_empty();
+    let has_rules = |it: &pb::MemberRecord| {
+        !it.stable_names.is_empty() || !it.edge_ports.is_empty() || it.options.is_some()
+    };
     let wanted = all.into_iter().filter(|it| {
         it.network.is_some() || it.tunnel.is_some() || it.member.as_ref().is_some_and(has_rules)
     });

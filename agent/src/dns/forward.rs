@@ -38,8 +38,8 @@ const CLIENTS_MAX: usize = 8_192;
 #[derive(Clone, Default)]
 pub(crate) struct Forwarder(Arc<Mutex<State>>);
 
-/// A request without its id, and whether it came over TCP.
-type Key = (Vec<u8>, bool);
+/// A request without its id, whether it came over TCP, and its servers: one task's must not respond for another's.
+type Key = (Vec<u8>, bool, Vec<SocketAddr>);
 
 #[derive(Default)]
 struct State {
@@ -92,7 +92,7 @@ impl Forwarder {
         servers: Vec<SocketAddr>,
     ) -> Option<Message> {
         let (id, rest) = request.split_first_chunk::<2>()?;
-        let key = (rest.to_vec(), tcp);
+        let key = (rest.to_vec(), tcp, servers);
         let mut published = {
             let mut state = self.lock();
             let same = state.flights.get(question);
@@ -105,7 +105,7 @@ impl Forwarder {
                     let (flight, published) = watch::channel(None);
                     state.flights.entry(question.clone()).or_default().insert(key.clone(), flight);
                     state.total += 1;
-                    tokio::spawn(self.clone().fly(request.to_vec(), question.clone(), key, servers));
+                    tokio::spawn(self.clone().fly(request.to_vec(), question.clone(), key));
                     published
                 }
             }
@@ -116,9 +116,9 @@ impl Forwarder {
         Some(response)
     }
 
-    async fn fly(self, request: Vec<u8>, question: Query, key: Key, servers: Vec<SocketAddr>) {
+    async fn fly(self, request: Vec<u8>, question: Query, key: Key) {
         let (began, tcp) = (Instant::now(), key.1);
-        let mut servers = self.order(servers, tcp).into_iter().enumerate();
+        let mut servers = self.order(key.2.clone(), tcp).into_iter().enumerate();
         let (mut attempts, mut awaited, mut responses) = (JoinSet::new(), BTreeSet::new(), BTreeMap::new());
         loop {
             let best: Option<(Worth, usize)> = responses.keys().next().copied();

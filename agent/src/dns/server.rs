@@ -16,7 +16,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use crate::dns::forward::Forwarder;
 use crate::dns::zone::Answer;
-use crate::dns::{Addresses, NETWORK_DOMAIN, Shared, hold, sample};
+use crate::dns::{Addresses, DNS_PORT, NETWORK_DOMAIN, Shared, hold, sample};
 
 /// How long clients may cache a response, also a negative one (seconds).
 const TTL: u32 = 1;
@@ -37,7 +37,13 @@ pub async fn serve_dns(
     state: Shared,
 ) -> io::Result<()> {
     let own = udp.local_addr()?;
-    let mut server = Server::new(Handler { own, addresses, state, forwarder: Forwarder::default() });
+    let mut server = Server::new(Handler {
+        own,
+        addresses,
+        state,
+        forwarder: Forwarder::default(),
+        chosen: Forwarder::default(),
+    });
     server.register_socket(udp);
     server.register_listener(tcp, TCP_IDLE, TCP_RESPONSES);
     server.block_until_done().await.map_err(io::Error::other)
@@ -48,6 +54,8 @@ struct Handler {
     addresses: Addresses,
     state: Shared,
     forwarder: Forwarder,
+    /// For the servers that tasks have chosen, so that dead ones cannot use up the limits of the node's.
+    chosen: Forwarder,
 }
 
 #[async_trait::async_trait]
@@ -91,10 +99,10 @@ impl Handler {
         let client = request.src();
         match self.lookup(question.name(), client).await {
             Answer::Foreign => {
-                let mut servers = self.state.read().upstreams.clone();
+                let (forwarder, mut servers) = self.upstreams(client.ip());
                 servers.retain(|server| *server != self.own);
                 let tcp = request.protocol() != Protocol::Udp;
-                let forwarded = self.forwarder.ask(request.as_slice(), question, tcp, servers).await;
+                let forwarded = forwarder.ask(request.as_slice(), question, tcp, servers).await;
                 forwarded.unwrap_or_else(|| failed(response, ResponseCode::ServFail))
             }
             _ if question.query_class() != DNSClass::IN => failed(response, ResponseCode::Refused),
@@ -103,6 +111,17 @@ impl Handler {
                 response
             }
         }
+    }
+
+    fn upstreams(&self, client: IpAddr) -> (&Forwarder, Vec<SocketAddr>) {
+        let state = self.state.read();
+        let networks = &state.zone.networks;
+        let Some(options) = networks.options(client).filter(|it| !it.dns_servers.is_empty()) else {
+            return (&self.forwarder, state.upstreams.clone());
+        };
+        let servers =
+            options.dns_servers.iter().map(|address| SocketAddr::new(address.to_canonical(), DNS_PORT));
+        (&self.chosen, servers.filter(|server| networks.permit(client, *server)).collect())
     }
 
     async fn lookup(&self, name: &Name, client: SocketAddr) -> Answer {

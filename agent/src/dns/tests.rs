@@ -114,6 +114,7 @@ fn put_network(zone: &mut Zone, n: u8, internal: bool, allow: Vec<Rule>) {
         ports,
         stable_names: Vec::new(),
         edge_ports: Vec::new(),
+        options: None,
     });
     zone.put(id, Record::Network(NetworkRecord { name, subnet, internal, port: 4789, allow }));
     zone.put(id + 100, Record::Task(task));

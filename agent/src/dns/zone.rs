@@ -147,8 +147,13 @@ impl Zone {
     pub fn put(&mut self, id: u64, record: Record) {
         self.remove(id);
         if let Record::Network(network) = record {
-            self.networks.0.insert(id, network);
+            self.networks.by_id.insert(id, network);
             return;
+        }
+        if let Record::Task(task) = &record
+            && let Some(options) = task.member.as_ref().and_then(|it| it.options.clone())
+        {
+            self.networks.options.insert((own_address(task), id), *options);
         }
         for (kind, key) in keys(id, &record) {
             if kind == Kind::Vip {
@@ -161,8 +166,11 @@ impl Zone {
 
     /// Removes a record, if there is one.
     pub fn remove(&mut self, id: u64) {
-        self.networks.0.remove(&id);
+        self.networks.by_id.remove(&id);
         let Some(record) = self.records.remove(&id) else { return };
+        if let Record::Task(task) = &record {
+            self.networks.options.remove(&(own_address(task), id));
+        }
         for key in keys(id, &record) {
             if self.index.get_mut(&key).is_some_and(|ids| ids.remove(&id) && ids.is_empty()) {
                 self.index.remove(&key);
@@ -173,7 +181,7 @@ impl Zone {
     /// Removes all records. VIPs get their addresses back when they return.
     pub fn clear(&mut self) {
         self.records.clear();
-        self.networks.0.clear();
+        self.networks = Networks::default();
         self.index.clear();
     }
 
@@ -232,10 +240,14 @@ impl Zone {
         if holders.iter().any(|(_, task)| own_address(task) == client && has_name(task)) {
             return Some(client);
         }
-        // Names whose addresses collide resolve to their instances. So does one that also has tasks without a stable address.
+        // Names whose addresses collide resolve to their instances. So does one that also has tasks without a stable address,
+        // or in other segments.
         let serving = self.tasks(Kind::Alias, &key(&network.to_string(), name.split('.')));
-        let is_uniform =
-            holders.iter().chain(&serving).all(|(_, task)| has_name(task) && task.role == oldest.role);
+        let is_uniform = holders.iter().chain(&serving).all(|(_, task)| {
+            has_name(task)
+                && task.role == oldest.role
+                && self.networks.share_segment(client, own_address(task))
+        });
         is_uniform.then(|| stable::address(network, name).into())
     }
 
@@ -247,6 +259,7 @@ impl Zone {
             let found = preferred(
                 self.tasks(Kind::Alias, &key(alias))
                     .iter()
+                    .filter(|(_, it)| self.networks.share_segment(client, own_address(it)))
                     .map(|(_, it)| (it.preference_without(&self.lost), own_address(it))),
             );
             (!found.is_empty()).then_some(Answer::Addresses(found))
@@ -258,10 +271,15 @@ impl Zone {
         };
         match (labels, self.lookup(labels, addresses)) {
             ([alias @ .., name, NETWORK_DOMAIN], _) if *name == network.name => {
-                aliased(alias).unwrap_or_else(|| self.empty(Kind::Alias, &key(alias)))
+                let is_hidden = self.find(Kind::Alias, &key(alias)).next().is_some();
+                aliased(alias).unwrap_or_else(|| {
+                    if is_hidden { Answer::Missing } else { self.empty(Kind::Alias, &key(alias)) }
+                })
             }
             // Forwarding would be a way out.
-            (_, Answer::Foreign) if network.internal => aliased(labels).unwrap_or(Answer::Missing),
+            (_, Answer::Foreign) if network.internal || self.networks.is_internal(client) => {
+                aliased(labels).unwrap_or(Answer::Missing)
+            }
             (_, answer @ Answer::Foreign) | ([_], answer) => aliased(labels).unwrap_or(answer),
             (_, answer) => answer,
         }

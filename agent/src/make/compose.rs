@@ -27,14 +27,24 @@ pub struct OfImage {
     files: ImageFiles,
 }
 
-/// ` NAME` if the variable `HOST` has a DNS name of the task's own address. A server looks that up as it starts, before DNS has it.
-fn own_name(order: &LaunchOrder) -> String {
+/// The DNS names of the task's own address, each after a space. A server looks them up as it starts, before DNS has them.
+fn own_names(order: &LaunchOrder) -> String {
     let is_own = |name: &&String| {
         name.ends_with(discovery::CONTAINER_DOMAIN)
             && name.split('.').all(discovery::is_label)
             && order.spec.membership.is_some()
     };
-    order.spec.env.get("HOST").filter(is_own).map(|name| format!(" {name}")).unwrap_or_default()
+    let aliases =
+        order.spec.membership.iter().filter(|_| order.spec.traffic.stable_address).flat_map(|it| &it.aliases);
+    order
+        .spec
+        .env
+        .get("HOST")
+        .filter(is_own)
+        .into_iter()
+        .chain(aliases)
+        .flat_map(|name| [" ", name])
+        .collect()
 }
 
 impl OfImage {
@@ -78,7 +88,7 @@ impl OfImage {
                 dirs,
                 secrets: Vec::new(),
                 volumes: Vec::new(),
-                bridge_names: has_address.then(|| hosts::names(host) + &own_name(order)),
+                bridge_names: has_address.then(|| hosts::names(host) + &own_names(order)),
             },
         })
     }

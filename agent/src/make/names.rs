@@ -114,15 +114,18 @@ impl Names {
 
     /// `/etc/resolv.conf` for a launch.
     pub(super) fn resolver_of(&self, order: &LaunchOrder) -> String {
-        let network = order.spec.container.network;
+        let (network, options) = (order.spec.container.network, order.spec.options.network.as_deref());
         match (order.spec.membership.as_ref(), crate::networks::assigned(order)) {
-            (None, _) => self.resolver(network),
+            (None, _) => customized(self.resolver(network), options, true),
             // Resolvers differ in whether they send a bare name as it is, but all of them append the search domain.
-            (Some(it), Some(_)) => {
-                with_search_domain(&self.resolver(network), &format!("{}.{NETWORK_DOMAIN}", it.network))
-            }
+            (Some(it), Some(_)) => with_search_domain(
+                &customized(self.resolver(network), options, false),
+                &format!("{}.{NETWORK_DOMAIN}", it.network),
+            ),
             // The plugins' links do not lead to the node's loopback.
-            (Some(_), None) => Self { dns: None, ..self.clone() }.resolver(network),
+            (Some(_), None) => {
+                customized(Self { dns: None, ..self.clone() }.resolver(network), options, true)
+            }
         }
     }
 
@@ -134,12 +137,35 @@ impl Names {
             Network::Bridge => self.hosts(Network::Host, ""),
             network => self.hosts(network, &asked.hostname),
         });
-        let resolver = (asked.network == Network::Bridge).then(|| self.resolver_of(order));
+        let resolver = (asked.network == Network::Bridge || order.spec.options.network.is_some())
+            .then(|| self.resolver_of(order));
         [(HOSTS, hosts), (RESOLVER, resolver)]
             .into_iter()
             .filter_map(|(path, text)| Some(system_file(path, text?)))
             .collect()
     }
+}
+
+/// A resolv.conf with a task's own settings. Without `with_servers`, the agent's DNS server forwards to those of the task.
+fn customized(
+    resolver: String,
+    options: Option<&proffer_types::record::NetworkOptions>,
+    with_servers: bool,
+) -> String {
+    let Some(options) = options else { return resolver };
+    let servers = if with_servers { &options.dns_servers[..] } else { &[] };
+    let is_kept = |line: &&str| match line.split_whitespace().next() {
+        Some("nameserver") => servers.is_empty(),
+        Some("search" | "domain") => options.dns_search.is_empty(),
+        _ => true,
+    };
+    let mut lines = Vec::from_iter(resolver.lines().filter(is_kept).map(str::to_owned));
+    lines.extend(servers.iter().map(|server| format!("nameserver {server}")));
+    for (key, words) in [("search", &options.dns_search), ("options", &options.dns_options)] {
+        let words = Vec::from_iter(words.iter().map(String::as_str).filter(|word| *word != "."));
+        lines.extend((!words.is_empty()).then(|| format!("{key} {}", words.join(" "))));
+    }
+    lines.join("\n") + "\n"
 }
 
 /// A resolv.conf without the DNS servers that a bridge network cannot reach: those on the node's loopback, and those of IPv6.

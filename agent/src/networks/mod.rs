@@ -5,15 +5,16 @@ mod paths;
 mod plan;
 pub(crate) mod stable;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_containerizer::overlay::{Findings, Plan, Reach, probe};
-use proffer_containerizer::{NamedAddress, Options, chain};
+use proffer_containerizer::{NamedAddress, Options, Protocol, chain};
 use proffer_types::agent::{Underlay, one_line};
 use proffer_types::network::UNDERLAY_MTU;
-use proffer_types::record::{Assignment, LaunchOrder, Link};
+use proffer_types::record::{Assignment, LaunchOrder, Link, TaskSpec};
 use proffer_types::{AgentId, Reason};
 use proffer_wire::agent::v1 as pb;
 use tokio::sync::{mpsc, watch};
@@ -25,23 +26,39 @@ use cni::Cni;
 /// How often routes and neighbours are repaired, whose changes the kernel is not asked to report, and a failure is retried.
 const REPAIR_PERIOD: Duration = Duration::from_secs(5);
 
+/// How often the agent tries to take a loopback port that is in use.
+const PORT_RETRY: Duration = Duration::from_millis(500);
+
 /// What the node was last made to fit.
 #[derive(Default)]
 struct Installed {
     plan: Plan,
     failure: Option<String>,
+    /// The loopback ports that other programs have.
+    busy_ports: BTreeSet<(Protocol, u16)>,
 }
 
 impl Installed {
-    fn is_ready(&self, network: u64, address: Ipv4Addr, resolves_itself: bool) -> bool {
-        self.plan.hosts(network, address) && (!resolves_itself || self.plan.stable.tasks.contains(&address))
+    fn is_ready(&self, network: u64, address: Ipv4Addr, spec: &TaskSpec) -> bool {
+        // Before it is in the table, its own name would resolve to the stable address.
+        let resolves_itself =
+            spec.traffic.stable_address && spec.membership.as_ref().is_some_and(|it| !it.aliases.is_empty());
+        self.plan.hosts(network, address)
+            && (!resolves_itself || self.plan.stable.tasks.contains(&address))
+            && (spec.options.network.is_none() || self.plan.isolation.known.contains(&address))
     }
-}
 
-/// Whether a launch must be in the table before it starts, or its own name would resolve to the stable address.
-fn resolves_itself(order: &LaunchOrder) -> bool {
-    order.spec.traffic.stable_address
-        && order.spec.membership.as_ref().is_some_and(|it| !it.aliases.is_empty())
+    /// Why a launch that is ready cannot start.
+    fn obstacle(&self, network: u64, spec: &TaskSpec) -> Option<String> {
+        let is_foreign =
+            |key: &_| self.plan.loopback.ports.get(key).is_some_and(|to| !self.plan.hosts(network, *to.ip()));
+        let mut wanted =
+            spec.options.network.iter().flat_map(|it| &it.loopback_ports).map(plan::loopback_key);
+        let taken = wanted.find(|key| self.busy_ports.contains(key) || is_foreign(key));
+        let taken = taken
+            .map(|(protocol, port)| format!("port {port}/{protocol} is in use on the node; publish another"));
+        self.failure.clone().or(taken)
+    }
 }
 
 /// The agent's handle on named networks. The default has none. Cheap to clone.
@@ -74,16 +91,20 @@ impl Networks {
     async fn follow(self, options: Arc<Options>, discovery: Discovery, news: mpsc::UnboundedSender<News>) {
         let Some(mut records) = discovery.overlay() else { return };
         let (mut agent, mut reported, mut is_clear) = (self.agent.subscribe(), Underlay::default(), false);
-        let mut repair_at = tokio::time::Instant::now();
+        let (mut repair_at, mut awaits_port) = (tokio::time::Instant::now(), false);
+        let task_uids = options.task_uids();
         loop {
             let (id, address) =
                 (*agent.borrow_and_update(), discovery.names().and_then(|names| names.address));
-            let plan = plan::of(&records.borrow_and_update(), id, address, &discovery.lost());
+            let mut plan = plan::of(&records.borrow_and_update(), id, address, &discovery.lost());
+            plan.loopback.task_uids.clone_from(&task_uids);
             let is_empty = plan.networks.is_empty();
             // A node that has never had a network stays untouched.
             let is_idle = is_empty && (is_clear || !options.networks().directory.exists());
             // Most changes of tasks concern other nodes' networks.
-            let is_due = repair_at <= tokio::time::Instant::now() || self.installed.borrow().plan != plan;
+            let is_due = repair_at <= tokio::time::Instant::now()
+                || self.installed.borrow().plan != plan
+                || awaits_port;
             if id.is_some() && !is_idle && is_due {
                 repair_at = tokio::time::Instant::now() + REPAIR_PERIOD;
                 let options = options.clone();
@@ -102,7 +123,13 @@ impl Networks {
                     reported.clone_from(&underlay);
                     let _ = news.send(News::Networks(underlay));
                 }
-                self.installed.send_replace(Installed { plan, failure: applied.err() });
+                let mut busy_ports = applied.as_ref().map(|it| it.busy_ports.clone()).unwrap_or_default();
+                awaits_port = !busy_ports.is_empty();
+                if awaits_port {
+                    repair_at = tokio::time::Instant::now() + PORT_RETRY;
+                }
+                busy_ports.retain(|key| !plan::is_on_sibling(&records.borrow(), id, *key));
+                self.installed.send_replace(Installed { plan, failure: applied.err(), busy_ports });
             }
             tokio::select! {
                 changed = records.changed() => if changed.is_err() { return },
@@ -117,7 +144,8 @@ impl Networks {
         let (network, address) = (order.assignment.as_ref()?.network, assigned(order));
         let installed = self.installed.borrow();
         let address = address.filter(|address| {
-            installed.failure.is_none() && installed.is_ready(network, *address, resolves_itself(order))
+            installed.is_ready(network, *address, &order.spec)
+                && installed.obstacle(network, &order.spec).is_none()
         })?;
         Some(NamedAddress { address, namespace: None })
     }
@@ -133,9 +161,15 @@ impl Networks {
             (Some(Assignment { link: Link::Cni(config), .. }), Some(cni)) => Some(cni.attach(order, config)),
             _ => None,
         };
-        let (mut installed, resolves_itself) = (self.installed.subscribe(), resolves_itself(order));
+        let (mut installed, spec) = (self.installed.subscribe(), order.spec.clone());
         async move {
             if let Some(attaching) = by_plugins {
+                if spec.options.network.as_ref().is_some_and(|it| it.need_overlay()) {
+                    return Err((
+                        Reason::ContainerRefused,
+                        "a CNI network has no segments, `internal` or loopback ports".into(),
+                    ));
+                }
                 return attaching.await;
             }
             let unassigned =
@@ -143,9 +177,8 @@ impl Networks {
             let Some(Assignment { network, link: Link::Overlay(address) }) = assignment else {
                 return Err(unassigned());
             };
-            let installed =
-                installed.wait_for(|installed| installed.is_ready(network, address, resolves_itself)).await;
-            match &installed.map_err(|_| unassigned())?.failure {
+            let installed = installed.wait_for(|installed| installed.is_ready(network, address, &spec)).await;
+            match installed.map_err(|_| unassigned())?.obstacle(network, &spec) {
                 None => Ok(NamedAddress { address, namespace: None }),
                 Some(failure) => Err((Reason::LaunchFailed, format!("set up the task's network: {failure}"))),
             }

@@ -1,13 +1,14 @@
 //! What the endpoint table means for this node's links, routes and rules. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddrV4};
 
 use proffer_containerizer::Protocol;
-use proffer_containerizer::overlay::{Allow, NamedNetwork, Peer, Plan, Stable, TUNNEL_RANGE};
+use proffer_containerizer::overlay::{Allow, Isolation, NamedNetwork, Peer, Plan, Stable, TUNNEL_RANGE};
 use proffer_types::AgentId;
 use proffer_types::discovery::{Member, Record, TaskRecord};
 use proffer_types::network::{self, PortRange, Rule};
+use proffer_types::record::{DEFAULT_SEGMENT, LoopbackPort};
 
 use crate::dns::preferred;
 
@@ -72,7 +73,67 @@ pub(super) fn of(
         }
     }
     plan.stable = stable(records, &plan, lost);
+    plan.isolation = isolation(records, &plan);
+    plan.loopback.ports = loopback_ports(records, agent);
     plan
+}
+
+/// The subnets of the networks that have blocks on this node.
+fn local_networks(plan: &Plan) -> BTreeMap<u64, network::Ipv4Net> {
+    let blocks = plan.own.as_ref().map_or(&[][..], |own| &own.blocks);
+    let local = plan.networks.iter().filter(|it| blocks.iter().any(|block| it.subnet.contains(block)));
+    local.map(|it| (it.id, it.subnet)).collect()
+}
+
+fn isolation(records: &BTreeMap<u64, Record>, plan: &Plan) -> Isolation {
+    let (mut all, local) = (Isolation::default(), local_networks(plan));
+    for (_, Member { network, address, options, .. }) in members(records) {
+        let (Some(subnet), Some(options)) = (local.get(network), options) else { continue };
+        all.known.insert(*address);
+        all.internal.extend(options.internal.then_some(address));
+        all.separate.extend((!options.is_in(DEFAULT_SEGMENT)).then_some(address));
+        for name in options.segments.iter().filter(|name| *name != DEFAULT_SEGMENT) {
+            all.segments.entry(*subnet).or_default().entry(name.clone()).or_default().insert(*address);
+        }
+    }
+    all
+}
+
+pub(super) fn loopback_key(port: &LoopbackPort) -> (Protocol, u16) {
+    (if port.udp { Protocol::Udp } else { Protocol::Tcp }, port.host)
+}
+
+/// A port belongs to the network and the role of the oldest task that has it, and leads to the oldest of their best tasks.
+fn loopback_ports(
+    records: &BTreeMap<u64, Record>,
+    agent: Option<AgentId>,
+) -> BTreeMap<(Protocol, u16), SocketAddrV4> {
+    let mut chosen = BTreeMap::new();
+    for (task, member) in members(records).filter(|(task, _)| Some(task.agent) == agent) {
+        let (owner, rank) = ((member.network, &task.role), (!member.aliases.is_empty(), task.preference));
+        for port in member.options.iter().flat_map(|options| &options.loopback_ports) {
+            let own = (owner, rank, SocketAddrV4::new(member.address, port.container));
+            let best = chosen.entry(loopback_key(port)).or_insert(own);
+            if best.0 == owner && best.1 < rank {
+                *best = own;
+            }
+        }
+    }
+    chosen.into_iter().map(|(key, (.., to))| (key, to)).collect()
+}
+
+/// Whether a loopback port is served by another agent of this machine, as during an update in `proffer dev`.
+pub(super) fn is_on_sibling(
+    records: &BTreeMap<u64, Record>,
+    agent: Option<AgentId>,
+    key: (Protocol, u16),
+) -> bool {
+    let siblings =
+        members(records).filter(|(task, _)| Some(task.agent) != agent && task.address.is_loopback());
+    siblings
+        .flat_map(|(_, member)| &member.options)
+        .flat_map(|it| &it.loopback_ports)
+        .any(|it| loopback_key(it) == key)
 }
 
 fn members(records: &BTreeMap<u64, Record>) -> impl Iterator<Item = (&TaskRecord, &Member)> {
@@ -86,8 +147,7 @@ fn members(records: &BTreeMap<u64, Record>) -> impl Iterator<Item = (&TaskRecord
 fn stable(records: &BTreeMap<u64, Record>, plan: &Plan, lost: &BTreeSet<u64>) -> Stable {
     let (mut stable, mut named) = (Stable::default(), BTreeMap::<_, Vec<_>>::new());
     let Some(own) = &plan.own else { return stable };
-    let local = plan.networks.iter().filter(|it| own.blocks.iter().any(|block| it.subnet.contains(block)));
-    let local = BTreeMap::from_iter(local.map(|it| (it.id, it.subnet)));
+    let local = local_networks(plan);
     for (task, member) in members(records) {
         let Some(subnet) = local.get(&member.network) else { continue };
         for name in &member.stable_names {

@@ -405,6 +405,9 @@ impl Canonical for TaskSpec {
         if self.options != Default::default() {
             (152u8, &self.options).encode(out);
         }
+        if let Some(network) = self.options.network.as_deref() {
+            (153u8, network).encode(out);
+        }
     }
 }
 

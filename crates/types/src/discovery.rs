@@ -4,7 +4,7 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use crate::canonical::{Canonical, Sink};
 use crate::network::{NetworkRecord, TunnelRecord};
-use crate::record::{Status, Task};
+use crate::record::{NetworkOptions, Status, Task};
 use crate::{AgentId, Role, TaskState, ports};
 
 /// The most DNS names of a task.
@@ -273,6 +273,7 @@ fn ports_and_member(task: &Task) -> (Vec<(u16, NamedPort)>, Option<Member>) {
             ports,
             stable_names,
             edge_ports: traffic.edge_ports.clone(),
+            options: task.spec.options.network.clone(),
         })
     });
     (held, member)
@@ -363,12 +364,13 @@ pub struct Member {
     pub stable_names: Vec<String>,
     /// As in [`Traffic::edge_ports`].
     pub edge_ports: Vec<u16>,
+    pub options: Option<Box<NetworkOptions>>,
 }
 
 impl Member {
     /// Whether nodes have rules for it.
     pub fn has_rules(&self) -> bool {
-        !self.stable_names.is_empty() || !self.edge_ports.is_empty()
+        !self.stable_names.is_empty() || !self.edge_ports.is_empty() || self.options.is_some()
     }
 }
 
@@ -390,14 +392,16 @@ impl TaskRecord {
         let is_serving = status.state == TaskState::Running && task.kill.is_none();
         let (mut ports, mut member) = ports_and_member(task);
         let has_names = !framework.is_empty() && task.spec.discovery.is_published();
-        let has_aliases = member.as_ref().is_some_and(|member| !member.aliases.is_empty());
+        let is_listed = member.as_ref().is_some_and(|it| !it.aliases.is_empty() || it.options.is_some());
         if !is_serving {
             // Its connections stay until it has ended, or has been given up.
-            let is_gone = task.is_terminal() || (is_silent && task.kill.is_some());
-            let member = member.as_mut().filter(|member| member.has_rules() && !is_gone)?;
+            if let Some(member) = member.as_mut().filter(|_| is_silent && task.kill.is_some()) {
+                (member.stable_names, member.edge_ports) = Default::default();
+            }
+            let member = member.as_mut().filter(|member| member.has_rules() && !task.is_terminal())?;
             (member.aliases, member.ports, ports) = Default::default();
         }
-        (has_names || has_aliases).then(|| Self {
+        (has_names || is_listed).then(|| Self {
             framework: framework.to_owned(),
             role: task.role.tenant().unwrap_or_else(|| task.role.clone()),
             agent: task.agent,

@@ -63,6 +63,8 @@ pub const HOST_ACCESS: &str = "host_access";
 pub const STATUS_BACKLOG: &str = "status_backlog";
 /// A read-only root, mount options, extra hosts and sysctls; also uploads to volumes, and reading an image's configuration.
 pub const RUN_OPTIONS: &str = "run_options";
+/// Its edge proxy may listen on any port that is not offered to tasks.
+pub const EDGE_ANY_PORT: &str = "edge_any_port";
 
 /// The feature of agents with this CPU architecture, as images or Rust name it.
 pub fn of_architecture(name: &str) -> Option<&'static str> {

@@ -107,6 +107,11 @@ impl Options {
             ..defaults
         }
     }
+
+    /// The node's user ids that unprivileged tasks can have, except root's. Reads the user database.
+    pub fn task_uids(&self) -> Vec<std::ops::RangeInclusive<u32>> {
+        crate::supervised::user::task_uids(&self.users, &self.task_users)
+    }
 }
 
 /// Ranges of user ids for containers: the first is `base` to `base + 65535`, each other follows the one before.

@@ -58,6 +58,12 @@ pub(crate) fn connect(
             _ => Error::Kernel { operation: "create a container's link", source },
         })?;
         route::configure(&mut inside, container.address, port(subnet))
+            .and_then(|()| match subnet {
+                crate::overlay::TUNNEL_RANGE => {
+                    route::divert(&mut inside, crate::overlay::DOCKER_DNS, container.address, port(subnet))
+                }
+                _ => Ok(()),
+            })
             .map_err(Error::kernel("set up a container's link"))
     })
 }

@@ -243,6 +243,27 @@ pub(crate) fn configure(socket: &mut Socket, address: Ipv4Addr, gateway: Port) -
     socket.send(&mut messages)
 }
 
+/// Sends a container's packets for one loopback address to its gateway. Unlike NAT, this needs no conntrack in the container.
+pub(crate) fn divert(
+    socket: &mut Socket,
+    loopback: Ipv4Addr,
+    own: Ipv4Addr,
+    gateway: Port,
+) -> io::Result<()> {
+    const PREFIX_LENGTH: usize = 1;
+    const TABLE: usize = 4;
+    let (link, mut header) = (index(CONTAINER_LINK)?, route_header(RTNH_F_ONLINK, RTN_UNICAST));
+    (header[PREFIX_LENGTH], header[TABLE]) = (32, libc::RT_TABLE_LOCAL);
+    let mut messages = Messages::default();
+    messages.add(RTM_NEWROUTE, CREATE | ACK, &header, |route| {
+        route.bytes(libc::RTA_DST, &loopback.octets());
+        route.bytes(libc::RTA_PREFSRC, &own.octets());
+        route.bytes(RTA_GATEWAY, &gateway.address.octets());
+        route.number(RTA_OIF, link);
+    });
+    socket.send(&mut messages)
+}
+
 /// The index of a link in the caller's namespace.
 pub(crate) fn index(name: &str) -> io::Result<u32> {
     Ok(nix::net::if_::if_nametoindex(name)?)

@@ -4,6 +4,7 @@
 
 mod backlog;
 mod grant;
+mod network_options;
 mod options;
 mod spec;
 mod status;
@@ -11,6 +12,7 @@ mod task;
 
 pub use backlog::Backlog;
 pub use grant::{Grant, GrantExpression, Rights};
+pub use network_options::{DEFAULT_SEGMENT, LoopbackPort, NetworkOptions};
 pub use options::{HOST_GATEWAY, MountOptions, RunOptions, is_subpath};
 pub use spec::{ExecutorSpec, TaskSpec};
 pub(crate) use status::DEVICES_BYTES_MAX;

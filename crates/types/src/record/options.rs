@@ -39,6 +39,7 @@ pub struct RunOptions {
     pub sysctls: BTreeMap<String, String>,
     pub architecture: String,
     pub tolerated_failures: u32,
+    pub network: Option<Box<super::NetworkOptions>>,
 }
 
 /// `common.proto` documents the fields.
@@ -92,7 +93,7 @@ impl RunOptions {
         if !self.architecture.is_empty() && features::of_architecture(&self.architecture).is_none() {
             return Err("the architecture must be amd64 or arm64".into());
         }
-        Ok(())
+        self.network.as_ref().map_or(Ok(()), |network| network.check())
     }
 
     /// Whether the task must not run on an agent that ignores them.

@@ -112,6 +112,7 @@ pub fn endpoint_record(given: agent::EndpointRecord) -> Result<Record, Malformed
                 address: member.address.into(),
                 aliases: member.aliases,
                 stable_names: member.stable_names,
+                options: super::options::network_options(member.options, &at, problems)?,
                 edge_ports: edge_ports(member.edge_ports, &at, problems)?,
                 ports: numbered(
                     member.ports,
@@ -204,6 +205,11 @@ mod tests {
                 aliases: vec!["my_db".into()],
                 stable_names: vec!["my_db".into()],
                 edge_ports: vec![80],
+                options: Some(Box::new(proffer_types::record::NetworkOptions {
+                    segments: ["back".into()].into(),
+                    dns_servers: vec![address],
+                    ..Default::default()
+                })),
                 ports: [80, 81].into_iter().zip(valid().ports).collect(),
             }),
         };

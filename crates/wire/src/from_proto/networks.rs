@@ -119,6 +119,8 @@ pub fn deny_network(request: pb::DenyNetworkRequest) -> Result<Call, Malformed> 
 /// Checks a spec's named network against its other settings. A spec on the host's network is moved to the bridge.
 pub(super) fn membership(spec: &mut TaskSpec, at: &Path<'_>, problems: &mut Problems) -> Option<()> {
     match spec.membership {
+        None if spec.options.network.as_ref().is_some_and(|it| it.need_overlay()) => problems
+            .invalid(at.field("membership"), "segments, `internal` and loopback ports need a named network"),
         None => Some(()),
         Some(_) if spec.executor.is_some() => problems.invalid(
             at.field("membership"),

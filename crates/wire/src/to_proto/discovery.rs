@@ -80,6 +80,7 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
                 address: member.address.to_bits(),
                 aliases: member.aliases.clone(),
                 stable_names: member.stable_names.clone(),
+                options: member.options.as_deref().map(super::options::network_options),
                 edge_ports: member.edge_ports.iter().copied().map(u32::from).collect(),
                 ports: member.ports.iter().map(|(port, _)| u32::from(*port)).collect(),
                 discovery: Some(pb::Discovery {

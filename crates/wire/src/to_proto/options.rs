@@ -1,12 +1,19 @@
 //! Further settings of a container.
 
-use proffer_types::record::{MountOptions, RunOptions};
+use proffer_types::record::{LoopbackPort, MountOptions, NetworkOptions, RunOptions};
 
 use crate::common::v1 as pb;
 
 pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
-    let RunOptions { read_only_root, mounts, extra_hosts, sysctls, architecture, tolerated_failures } =
-        (*options != RunOptions::default()).then(|| options.clone())?;
+    let RunOptions {
+        read_only_root,
+        mounts,
+        extra_hosts,
+        sysctls,
+        architecture,
+        tolerated_failures,
+        network,
+    } = (*options != RunOptions::default()).then(|| options.clone())?;
     let mount = |MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }| pb::MountOptions {
         subpath,
         copy_from_image,
@@ -22,5 +29,22 @@ pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
         sysctls,
         architecture,
         tolerated_failures,
+        network: network.as_deref().map(network_options),
     })
+}
+
+pub(super) fn network_options(options: &NetworkOptions) -> pb::NetworkOptions {
+    let port = |it: &LoopbackPort| pb::LoopbackPort {
+        host: it.host.into(),
+        container: it.container.into(),
+        udp: it.udp,
+    };
+    pb::NetworkOptions {
+        segments: options.segments.iter().cloned().collect(),
+        internal: options.internal,
+        loopback_ports: options.loopback_ports.iter().map(port).collect(),
+        dns_servers: options.dns_servers.iter().map(ToString::to_string).collect(),
+        dns_search: options.dns_search.clone(),
+        dns_options: options.dns_options.clone(),
+    }
 }

@@ -35,7 +35,7 @@ mod start;
 mod submounts;
 mod supervisors;
 mod sysctls;
-mod user;
+pub(crate) mod user;
 mod volumes;
 
 use std::collections::BTreeMap;

@@ -97,6 +97,17 @@ pub(crate) fn any_account(name: &str) -> Result<Account, Refused> {
     account(name, &BTreeSet::from([name.to_owned()]))
 }
 
+/// The node's user ids that unprivileged tasks can have, except root's.
+pub(crate) fn task_uids(users: &Users, allowed: &BTreeSet<String>) -> Vec<std::ops::RangeInclusive<u32>> {
+    if allowed.contains(ANY) {
+        return vec![1..=u32::MAX];
+    }
+    let named =
+        allowed.iter().map(String::as_str).chain([NOBODY]).filter_map(|name| User::from_name(name).ok()?);
+    let named = named.map(|user| user.uid.as_raw()).filter(|uid| *uid != 0).map(|uid| uid..=uid);
+    named.chain((users.ranges > 0).then(|| users.base..=users.first(users.ranges) - 1)).collect()
+}
+
 /// What a task that runs as `name` calls its user.
 pub(crate) fn login(name: &str) -> String {
     static DEFAULT: OnceLock<String> = OnceLock::new();

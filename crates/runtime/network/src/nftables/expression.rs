@@ -141,6 +141,26 @@ impl Rule<'_, '_> {
         self.compare(true, &gid.to_ne_bytes())
     }
 
+    /// Its socket belongs to one of these users.
+    pub(super) fn socket_user(&mut self, uids: &std::ops::RangeInclusive<u32>) -> &mut Self {
+        const NFTA_BYTEORDER_SREG: u16 = 1;
+        const NFTA_BYTEORDER_DREG: u16 = 2;
+        const NFTA_BYTEORDER_OP: u16 = 3;
+        const NFTA_BYTEORDER_LEN: u16 = 4;
+        const NFTA_BYTEORDER_SIZE: u16 = 5;
+        self.meta(libc::NFT_META_SKUID);
+        // Comparisons are bytewise.
+        self.expression("byteorder", |data| {
+            data.network_number(NFTA_BYTEORDER_SREG, NFT_REG_1 as u32);
+            data.network_number(NFTA_BYTEORDER_DREG, NFT_REG_1 as u32);
+            data.network_number(NFTA_BYTEORDER_OP, libc::NFT_BYTEORDER_HTON as u32);
+            data.network_number(NFTA_BYTEORDER_LEN, 4);
+            data.network_number(NFTA_BYTEORDER_SIZE, 4);
+        });
+        self.compare_by(libc::NFT_CMP_GTE, &uids.start().to_be_bytes())
+            .compare_by(libc::NFT_CMP_LTE, &uids.end().to_be_bytes())
+    }
+
     /// Translates its destination address, and keeps the port.
     pub(super) fn send_to(&mut self, address: std::net::Ipv4Addr) {
         self.immediate(NFT_REG_1 as u32, |data| data.bytes(NFTA_DATA_VALUE, &address.octets()));

@@ -17,10 +17,15 @@ use super::expression::End::{Client, Destination, FirstDestination, Server, Sour
 use super::expression::Verdict::{Accept, Drop};
 use super::expression::{Rule, Way};
 use super::*;
-use crate::overlay::{EDGE_GROUP, EXEMPT_MARK, NamedNetwork, ROUTE_MARK, STABLE_RANGE, TUNNEL_RANGE};
+use crate::overlay::{
+    DOCKER_DNS, EDGE_GROUP, EXEMPT_MARK, Isolation, Loopback, NamedNetwork, ROUTE_MARK, STABLE_RANGE,
+    TUNNEL_RANGE,
+};
 
 const NETWORKS: &str = "networks";
 const PEERS: &str = "peers";
+const SEPARATE: &str = "separate";
+const INTERNAL: &str = "internal";
 /// Not `policy`, which is a keyword of `nft`: a saved ruleset could not be loaded again.
 const POLICY: &str = "access";
 const TCP: u8 = libc::IPPROTO_TCP as u8;
@@ -43,6 +48,8 @@ pub(crate) struct Table {
     pub(crate) backends: BTreeMap<(Ipv4Net, Ipv4Addr), Vec<Ipv4Addr>>,
     /// This node's blocks.
     pub(crate) blocks: Vec<Ipv4Net>,
+    pub(crate) isolation: Isolation,
+    pub(crate) loopback: Loopback,
     pub(crate) link_local: bool,
     pub(crate) redirects: Vec<Redirect>,
 }
@@ -70,11 +77,11 @@ impl Table {
         let peers = self.tunnel.iter().flat_map(|(_, _, peers)| peers).map(|peer| Ipv4Net::from(*peer));
         self.add_set(&mut batch, 1, NETWORKS, self.networks.iter().map(|network| network.subnet));
         self.add_set(&mut batch, 2, PEERS, peers);
-        batch.add(message(NFT_MSG_NEWCHAIN), CREATE, &HEADER, |chain| {
-            chain.text(NFTA_CHAIN_TABLE, &self.name);
-            chain.text(NFTA_CHAIN_NAME, POLICY);
-        });
-        self.policy(&mut Chain { batch: &mut batch, table: &self.name, name: POLICY });
+        self.add_set(&mut batch, 3, SEPARATE, hosts(&self.isolation.separate));
+        self.add_set(&mut batch, 4, INTERNAL, hosts(&self.isolation.internal));
+        self.segments(&mut batch, 5);
+        self.policy(&mut self.inner_chain(&mut batch, POLICY));
+        self.loopback_ports(&mut batch);
         self.check_sources(&mut batch);
         self.enter_policy(&mut batch);
         self.translate(&mut batch);
@@ -91,6 +98,57 @@ impl Table {
     ) -> Chain<'a> {
         add_chain(batch, &self.name, name, &Hook { kind, number, priority }, None);
         Chain { batch, table: &self.name, name }
+    }
+
+    /// A chain that only other chains lead to.
+    fn inner_chain<'a>(&'a self, batch: &'a mut Messages, name: &'a str) -> Chain<'a> {
+        batch.add(message(NFT_MSG_NEWCHAIN), CREATE, &HEADER, |chain| {
+            chain.text(NFTA_CHAIN_TABLE, &self.name);
+            chain.text(NFTA_CHAIN_NAME, name);
+        });
+        Chain { batch, table: &self.name, name }
+    }
+
+    /// Adds a chain for the traffic within each network that has segments. The nodes at both ends apply it, and each knows its own
+    /// containers before they start. So a table that is late on one node lets nothing through.
+    fn segments(&self, batch: &mut Messages, first_set: u32) {
+        let mut ids = first_set..;
+        for (subnet, segments) in &self.isolation.segments {
+            let name = segments_chain(*subnet);
+            let mut chain = self.inner_chain(batch, &name);
+            for (members, id) in segments.values().zip(&mut ids) {
+                let set = format!("segment-{id}");
+                self.add_set(chain.batch, id, &set, hosts(members));
+                chain.add(|it| it.listed(Source, true, &set).listed(Destination, true, &set).verdict(Accept));
+            }
+            chain.add(|it| {
+                it.listed(Source, false, SEPARATE).listed(Destination, false, SEPARATE).verdict(Accept)
+            });
+            // To a published port.
+            chain.add(|it| {
+                it.redirected(true)
+                    .address(FirstDestination, false, STABLE_RANGE)
+                    .listed(Client, false, INTERNAL)
+                    .verdict(Accept)
+            });
+            chain.add(|it| it.verdict(Drop));
+        }
+    }
+
+    fn loopback_ports(&self, batch: &mut Messages) {
+        if self.loopback.ports.is_empty() {
+            return;
+        }
+        let mut chain = self.chain(batch, "loopback-ports", "nat", NF_INET_LOCAL_OUT, REDIRECT_PRIORITY);
+        // Tasks on the host's network share the loopback. Without the translation, nothing listens for them.
+        for uids in &self.loopback.task_uids {
+            chain.add(|it| it.socket_user(uids).verdict(Accept));
+        }
+        for (&(protocol, port), &to) in &self.loopback.ports {
+            chain.add(|it| {
+                it.redirect(&Redirect { from: Ipv4Addr::LOCALHOST.into(), protocol, port: Some(port), to })
+            });
+        }
     }
 
     /// Drops forged packets before they create a connection.
@@ -123,6 +181,14 @@ impl Table {
             });
         }
         chain.add(|it| it.listed(Source, false, NETWORKS).verdict(Accept));
+        for protocol in [UDP, TCP] {
+            chain.add(|it| {
+                it.address(Destination, true, DOCKER_DNS.into())
+                    .protocol(protocol)
+                    .destination_port(DNS)
+                    .verdict(Accept)
+            });
+        }
         chain.add(|it| it.address(Destination, true, LOOPBACK).verdict(Drop));
         if !self.link_local {
             for protocol in [UDP, TCP] {
@@ -190,9 +256,15 @@ impl Table {
         chain.add(|it| it.mark(ROUTE_MARK));
         for (subnet, _) in &self.links {
             chain.add(|it| {
-                it.address(Source, true, *subnet).address(Destination, true, *subnet).verdict(Accept)
+                it.address(Source, true, *subnet).address(Destination, true, *subnet);
+                if self.isolation.segments.contains_key(subnet) {
+                    it.go_to(&segments_chain(*subnet))
+                } else {
+                    it.verdict(Accept)
+                }
             });
         }
+        chain.add(|it| it.listed(Client, true, INTERNAL).address(Server, false, LOOPBACK).verdict(Drop));
         for network in self.networks.iter().filter(|network| network.internal) {
             // The loopback has the DNS server and the VIP proxy, which apply the policy themselves.
             chain.add(|it| {
@@ -236,9 +308,12 @@ impl Table {
     fn translate(&self, batch: &mut Messages) {
         let mut chain = self.chain(batch, "redirects", "nat", NF_INET_PRE_ROUTING, REDIRECT_PRIORITY);
         for (_, link) in &self.links {
-            self.redirects
-                .iter()
-                .for_each(|redirect| chain.add(|it| it.link(Way::In, true, link).redirect(redirect)));
+            let dns = self.redirects.iter().filter(|it| it.port == Some(DNS));
+            for redirect in
+                dns.map(|it| Redirect { from: DOCKER_DNS.into(), ..*it }).chain(self.redirects.clone())
+            {
+                chain.add(|it| it.link(Way::In, true, link).redirect(&redirect));
+            }
         }
         chain.add(|it| it.address(Destination, false, STABLE_RANGE).verdict(Accept));
         for ((subnet, address), backends) in &self.backends {
@@ -320,6 +395,14 @@ impl Table {
             });
         }
     }
+}
+
+fn segments_chain(subnet: Ipv4Net) -> String {
+    format!("segments-{:x}", subnet.network().to_bits())
+}
+
+fn hosts(addresses: &BTreeSet<Ipv4Addr>) -> impl Iterator<Item = Ipv4Net> {
+    addresses.iter().map(|address| Ipv4Net::from(*address))
 }
 
 /// The packet comes from neither a container, the tunnel, nor the node itself.

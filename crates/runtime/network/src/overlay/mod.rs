@@ -13,6 +13,7 @@
 //! A network has a pair of its own so that the link on which a packet arrives proves its sender's network.
 
 mod kernel;
+mod loopback;
 mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,12 +28,15 @@ use crate::options::{PREFIX, overlap};
 use crate::route::{self, Link, Mac};
 use crate::{Error, Options, Protocol, nftables, sysctl};
 use kernel::{Route, Rule};
+pub use loopback::Loopback;
 pub use probe::{Reach, probe, respond};
 
 /// The addresses that nodes have inside the tunnel. The first is every container's gateway.
 pub const TUNNEL_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 128, 0, 0), 9);
 /// The addresses that outlive a service's tasks. The client's node translates them.
 pub const STABLE_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(248, 0, 0, 0), 6);
+/// Where Docker has its DNS server. Configuration files of nginx and HAProxy name it.
+pub(crate) const DOCKER_DNS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 /// The Unix group of the edge proxy, by which its connections are recognized. Distributions and systemd leave it unused, and
 /// other tasks cannot choose one of the node's groups.
 pub const EDGE_GROUP: u32 = 65_524;
@@ -56,6 +60,21 @@ pub struct Plan {
     /// The tunnel's UDP port.
     pub port: u16,
     pub stable: Stable,
+    pub isolation: Isolation,
+    pub loopback: Loopback,
+}
+
+/// What keeps the containers of a network apart. Those that it does not list are in the default segment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Isolation {
+    /// The members of the other segments, by subnet and name.
+    pub segments: BTreeMap<Ipv4Net, BTreeMap<String, BTreeSet<Ipv4Addr>>>,
+    /// The containers that are not in the default segment.
+    pub separate: BTreeSet<Ipv4Addr>,
+    /// Those that connect to nothing outside their network.
+    pub internal: BTreeSet<Ipv4Addr>,
+    /// All containers whose options the plan reflects.
+    pub known: BTreeSet<Ipv4Addr>,
 }
 
 /// The stable addresses that this node's containers can use.
@@ -108,6 +127,8 @@ pub struct Findings {
     pub overlaps: BTreeSet<Ipv4Net>,
     /// Whether it has links of the overlay.
     pub is_installed: bool,
+    /// The loopback ports that other programs have.
+    pub busy_ports: BTreeSet<(Protocol, u16)>,
 }
 
 impl Plan {
@@ -136,6 +157,7 @@ pub(crate) struct Overlay {
     installed: Option<nftables::overlay::Table>,
     /// The stable addresses for which conntrack was last cleaned.
     cleaned: Stable,
+    held: loopback::Held,
 }
 
 impl Overlay {
@@ -148,6 +170,7 @@ impl Overlay {
             pairs: BTreeMap::new(),
             installed: None,
             cleaned: Stable::default(),
+            held: loopback::Held::default(),
         }
     }
 
@@ -188,6 +211,7 @@ impl Overlay {
         });
         let own = foreign.map(|route| route.to).chain(addresses.iter().map(|(_, address)| address.trunc()));
         Ok(Findings {
+            busy_ports: self.held.missing(&self.plan.loopback),
             is_installed: links.iter().any(|link| link.alias == self.owner),
             mtu: advertised.map(|(index, _)| *index).or_else(default).and_then(link).map(|link| link.mtu),
             overlaps: own
@@ -276,6 +300,8 @@ impl Overlay {
             tunnel: tunnel.clone().map(|name| (name, port, remote.iter().map(|peer| peer.address).collect())),
             networks: networks.clone(),
             inner: own.inner,
+            isolation: self.plan.isolation.clone(),
+            loopback: self.held.update(&self.plan.loopback),
             backends: self.plan.stable.backends.clone(),
             blocks: own.blocks.clone(),
             link_local: self.options.link_local,
@@ -284,10 +310,14 @@ impl Overlay {
         let is_there = nftables::exists(&mut sockets.netfilter, &table.name)
             .map_err(Error::kernel("list the tables of nftables"))?;
         if is_tampered || !is_there || self.installed.as_ref() != Some(&table) {
-            self.installed = None;
+            let before = self.installed.take().filter(|_| is_there).map(|it| it.loopback).unwrap_or_default();
             table
                 .install(&mut sockets.netfilter)
                 .map_err(Error::kernel("write the rules of named networks"))?;
+            for port in table.loopback.changed_udp_ports(&before) {
+                crate::conntrack::forget(&mut sockets.netfilter, port)
+                    .map_err(Error::kernel("delete a port's UDP conntrack entries"))?;
+            }
             self.installed = Some(table);
         }
 
@@ -404,7 +434,7 @@ impl Overlay {
         if links.is_empty() && !nftables::exists(&mut sockets.netfilter, &self.table()).map_err(failed())? {
             return Ok(false);
         }
-        (self.pairs, self.installed) = (BTreeMap::new(), None);
+        (self.pairs, self.installed, self.held) = Default::default();
         links.iter().try_for_each(|link| route::remove(&mut sockets.route, &link.name)).map_err(failed())?;
         kernel::set_rules(&mut sockets.route, self.number(), &BTreeSet::new()).map_err(failed())?;
         nftables::remove(&mut sockets.netfilter, &self.table()).map_err(failed())?;
@@ -418,6 +448,8 @@ pub(crate) fn prepare_container(tunnel_port: u16) -> io::Result<()> {
     for links in ["all", "default"] {
         sysctl::write_ipv4(&format!("conf/{links}/accept_redirects"), "0").map_err(io::Error::other)?;
     }
+    // For `DOCKER_DNS`.
+    sysctl::write_ipv4("conf/default/route_localnet", "1").map_err(io::Error::other)?;
     // Here no flush of the node's ruleset removes it.
     kernel::prohibit_udp_port(&mut Socket::route()?, tunnel_port)
 }
