@@ -1,5 +1,5 @@
 #!/bin/sh
-# build.sh NAME DIR: builds the test image NAME.sh as DIR/layout:NAME, an OCI layout. Requires root.
+# build.sh NAME DIR [RECIPES]: builds the test image RECIPES/NAME.sh as DIR/layout:NAME, an OCI layout. Requires root.
 #
 # A test image has the programs, paths, user and variables of the official image's Dockerfile. It is built from Debian,
 # conda-forge, Maven Central and PyPI.
@@ -12,17 +12,25 @@ root=$dir/$name.root
 path=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 JAVA=openjdk-17-jre-headless,python3
 
+# bootstrap PACKAGE,… [FLAG…]: a Debian system as DIR/base.tar. The flags are those of mmdebstrap.
+bootstrap() {
+    packages=$1
+    shift
+    . /etc/os-release
+    # Java's package creates links in man1.
+    apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) $(COMPONENT)' 'Created-By: Packages' 'Origin: Debian' |
+        mmdebstrap --quiet --variant=essential --include="procps,$packages" \
+            --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
+            --dpkgopt='path-exclude=/usr/share/locale/*' --essential-hook='mkdir -p "$1/usr/share/man/man1"' \
+            --customize-hook='rm -rf "$1"/etc/apt/sources.list*' "$@" "$VERSION_CODENAME" "$dir/base.tar" -
+}
+
 # debian PACKAGE,…: the base layer. Images with the same packages share it.
 debian() {
+    [ -d "$dir/layout" ] || umoci init --layout "$dir/layout"
     base=debian-$(echo "$1" | sha256sum | cut -c1-12)
     if ! umoci ls --layout "$dir/layout" | grep -qx "$base"; then
-        . /etc/os-release
-        # Java's package creates links in man1.
-        apt-get indextargets --format 'deb $(REPO_URI) $(RELEASE) $(COMPONENT)' 'Created-By: Packages' 'Origin: Debian' |
-            mmdebstrap --quiet --variant=essential --include="procps,$1" \
-                --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/doc/*' \
-                --dpkgopt='path-exclude=/usr/share/locale/*' --essential-hook='mkdir -p "$1/usr/share/man/man1"' \
-                --customize-hook='rm -rf "$1"/etc/apt/sources.list*' "$VERSION_CODENAME" "$dir/base.tar" -
+        bootstrap "$1"
         tar --extract --file "$dir/base.tar" --to-stdout ./etc/passwd > "$dir/$base.passwd"
         tar --extract --file "$dir/base.tar" --to-stdout ./etc/group > "$dir/$base.group"
         umoci new --image "$dir/layout:new"
@@ -111,6 +119,5 @@ finish() {
     rm -r "${root:?}" "$root.tar"
 }
 
-[ -d "$dir/layout" ] || umoci init --layout "$dir/layout"
 rm -rf "${root:?}"
-. "$here/$name.sh"
+. "${3:-$here}/$name.sh"
