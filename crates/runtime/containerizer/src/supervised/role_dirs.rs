@@ -76,6 +76,15 @@ impl HostDirs<'_> {
         opened
     }
 
+    /// Creates a missing directory, if the role may mount the nearest existing one writable.
+    pub(super) fn create(&self, path: &Path, mode: u32) -> Result<(), String> {
+        let existing = path.ancestors().find(|above| above.symlink_metadata().is_ok()).unwrap_or(path);
+        let Some(rest) = path.strip_prefix(existing).ok().filter(|_| existing != path) else { return Ok(()) };
+        proffer_launcher::beneath::directory(self.open(existing, true)?, rest, mode & 0o777)
+            .map(drop)
+            .map_err(|errno| errno.to_string())
+    }
+
     fn open_allowed(&self, path: &Path, writable: bool) -> Result<OwnedFd, String> {
         if self.scoped.is_empty() {
             return volumes::open(self.shared, path, writable);

@@ -75,8 +75,10 @@ pub(super) fn mounts(
                 })
             }
             VolumeFiles::Host(path) => {
-                let opened = dirs
-                    .open(path, volume.writable)
+                let opened = options
+                    .and_then(|it| it.mode)
+                    .map_or(Ok(()), |mode| dirs.create(path, mode))
+                    .and_then(|()| dirs.open(path, volume.writable))
                     .and_then(|dir| check_owner(&dir, volume.writable, own).map(|()| dir));
                 RootSource::Path(opened.map_err(|why| Error::Refused {
                     field: "container.volumes".into(),
