@@ -49,7 +49,7 @@ impl Installed {
     }
 
     /// Why a launch that is ready cannot start.
-    fn obstacle(&self, network: u64, spec: &TaskSpec) -> Option<String> {
+    fn obstacle(&self, network: u64, spec: &TaskSpec) -> Option<(Reason, String)> {
         let is_foreign =
             |key: &_| self.plan.loopback.ports.get(key).is_some_and(|to| !self.plan.hosts(network, *to.ip()));
         let mut wanted =
@@ -57,7 +57,12 @@ impl Installed {
         let taken = wanted.find(|key| self.busy_ports.contains(key) || is_foreign(key));
         let taken = taken
             .map(|(protocol, port)| format!("port {port}/{protocol} is in use on the node; publish another"));
-        self.failure.clone().or(taken)
+        let failed = self
+            .failure
+            .as_ref()
+            .map(|why| (Reason::LaunchFailed, format!("set up the task's network: {why}")));
+        // Frameworks repeat a failed launch at once, and report only a refused one.
+        failed.or_else(|| Some((Reason::ContainerRefused, taken?)))
     }
 }
 
@@ -180,7 +185,7 @@ impl Networks {
             let installed = installed.wait_for(|installed| installed.is_ready(network, address, &spec)).await;
             match installed.map_err(|_| unassigned())?.obstacle(network, &spec) {
                 None => Ok(NamedAddress { address, namespace: None }),
-                Some(failure) => Err((Reason::LaunchFailed, format!("set up the task's network: {failure}"))),
+                Some(obstacle) => Err(obstacle),
             }
         }
     }
