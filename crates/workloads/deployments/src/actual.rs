@@ -113,6 +113,7 @@ impl Actual {
                 state,
                 message: if message.is_empty() { word } else { message },
                 at_ms,
+                had_settled: instance.tasks[at].started_ms.is_some_and(|since| at_ms >= since + 10_000),
                 has_exited: state == State::Finished
                     || matches!(reason, Some(Reason::ExitCode | Reason::Signal | Reason::OutOfMemory)),
             }

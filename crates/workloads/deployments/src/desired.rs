@@ -201,12 +201,17 @@ impl Desired {
         if self.tree.get(&id).is_none() || known.is_some_and(|known| known.last.task == failure.task) {
             return;
         }
+        // Workers of Compose projects often exit on purpose, to be restarted.
+        let is_routine = failure.had_settled
+            && failure.has_exited
+            && self.configuration(&id, config).is_some_and(|it| it.spec.settings().project.is_some());
         let mut delays = known.map(|known| known.delays.clone()).unwrap_or_default();
         delays.retain(|config, _| self.configuration(&id, *config).is_some());
         if let Some(service) = self.configuration(&id, config) {
             let backoff = service.spec.backoff();
             let delay = delays.entry(config).or_default();
-            let quiet = failure.at_ms > delay.until_ms.saturating_add(backoff.max_launch_delay.to_milli());
+            let quiet = is_routine
+                || failure.at_ms > delay.until_ms.saturating_add(backoff.max_launch_delay.to_milli());
             delay.failures = if quiet { 1 } else { delay.failures.saturating_add(1) };
             delay.until_ms = failure.at_ms.saturating_add(backoff.delay_ms(delay.failures));
         }
@@ -215,7 +220,7 @@ impl Desired {
             known.into_iter().flat_map(|known| &known.suspects).filter(|it| at_ms < it.at_ms + SUSPECT_MS);
         let (same, mut suspects): (Vec<Suspect>, Vec<Suspect>) =
             recent.partition(|it| (it.config, it.agent) == (config, agent));
-        let failures = same.first().map_or(1, |it| it.failures.saturating_add(1));
+        let failures = same.first().filter(|_| !is_routine).map_or(1, |it| it.failures.saturating_add(1));
         suspects.push(Suspect { config, agent, failures, at_ms });
         suspects.drain(..suspects.len().saturating_sub(SUSPECTS_MAX));
         let exits = self.exits_after(&failure);

@@ -307,4 +307,7 @@ pub struct Failure {
     /// Whether its own process has ended, as opposed to its launch or its node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_exited: bool,
+    /// Whether it ran for 10 s, after which Docker resets its delay.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) had_settled: bool,
 }

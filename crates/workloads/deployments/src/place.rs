@@ -155,10 +155,16 @@ impl<'a> Placer<'a> {
         // A resident instance with volumes has no choice of agent.
         let has_choice = want.only.is_none() && want.vacancies.iter().all(|vacancy| vacancy.home.is_none());
         let spares_gpus = spec.resources().milli_gpus == 0 && has_choice;
-        // A failure on an agent counts for more than its GPUs.
+        // The clients of a loopback port cannot follow it to another node.
+        let last = actual.last_ran.get(&(spec.id().clone(), want.service.last_config_change_at));
+        let stays = has_choice && spec.instances() == 1 && !spec.settings().loopback_ports.is_empty();
+        let home = others.first().or(last).copied().filter(|_| stays);
+        // A failure on an agent counts for more than that, and than its GPUs.
         let penalty = |agent: &Agent| {
             let failures = want.avoided.get(&agent.id).copied().unwrap_or(0);
-            failures.saturating_mul(2).saturating_add((spares_gpus && agent.has_gpus()).into())
+            failures.saturating_mul(2).saturating_add(
+                home.map_or_else(|| spares_gpus && agent.has_gpus(), |home| home != agent.id).into(),
+            )
         };
         let mut stats = waiting.as_mut().map(|waiting| &mut Arc::make_mut(waiting).offers);
         // Offers are ranked only as far as needed: one on an agent without instances is as good as any.

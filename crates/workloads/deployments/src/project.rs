@@ -59,6 +59,8 @@ impl Project<'_> {
                 );
             }
         }
+        let others = self.desired.tree.services().values().filter(|it| !self.owns(&it.spec));
+        survey.taken_ports.extend(others.flat_map(|it| it.spec.claimed_ports()));
         for spec in self.deployed() {
             survey.deployed.insert(spec.id().clone(), spec.to_json());
             survey.running.extend(self.actual.instances(spec.id()).next().map(|_| spec.id().clone()));

@@ -3,7 +3,7 @@
 use crate::invalid::quote;
 use crate::{Docker, Parameter};
 
-const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, sysctl and platform";
+const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, dns, dns-search, dns-option, sysctl and platform";
 const ULIMITS: [&str; 8] = ["core", "cpu", "data", "fsize", "memlock", "nofile", "nproc", "stack"];
 const SIGNALS: [(&str, u32); 9] = [
     ("HUP", 1),
@@ -56,6 +56,12 @@ pub struct DockerOptions {
     pub read_only: bool,
     /// `add-host`: names and addresses.
     pub extra_hosts: Vec<(String, String)>,
+    /// `dns`.
+    pub dns_servers: Vec<std::net::IpAddr>,
+    /// `dns-search`.
+    pub dns_search: Vec<String>,
+    /// `dns-option`.
+    pub dns_options: Vec<String>,
     /// `sysctl`: names and values.
     pub sysctls: Vec<(String, String)>,
     /// The CPU architecture of `platform`.
@@ -137,6 +143,9 @@ impl DockerOptions {
                 let (name, address) = value.split_once(['=', ':']).ok_or_else(|| expected("NAME:ADDRESS"))?;
                 self.extra_hosts.push((name.trim().into(), address.trim().trim_matches(['[', ']']).into()));
             }
+            "dns" => self.dns_servers.push(value.trim().parse().map_err(|_| expected("an IP address"))?),
+            "dns-search" => self.dns_search.push(value.clone()),
+            "dns-option" | "dns-opt" => self.dns_options.push(value.clone()),
             "sysctl" => self.sysctls.push(pair.ok_or_else(|| expected("NAME=VALUE"))?),
             "platform" => {
                 self.architecture = match value.trim_start_matches("linux/") {

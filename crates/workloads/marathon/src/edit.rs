@@ -263,6 +263,7 @@ impl Edit {
         }
         self.assign_service_ports(&mut specs);
         self.check_host_ports(&specs);
+        self.check_fixed_ports(&specs);
         self.check_vips(&specs);
         for spec in specs {
             let service = self.stamp(spec);
@@ -322,6 +323,7 @@ impl Edit {
             // What this edit replaces or removes still runs for a while.
             for spec in self.old.services.values().map(|service| &service.spec).chain(&*specs) {
                 taken.extend(spec.ports().iter().map(|port| port.host_port).chain(ports::on_edge(spec)));
+                taken.extend(spec.fixed_ports().iter().map(|port| port.number));
             }
         }
         // With `requirePorts` the numbers are host ports, which apps on different agents may share.
@@ -413,6 +415,35 @@ impl Edit {
                 }
             }
         }
+    }
+
+    /// Refuses a new claim to a port that another service has, if either publishes it or has it on the loopback.
+    fn check_fixed_ports(&mut self, specs: &[Spec]) {
+        let new_claims = |spec: &Spec| {
+            &spec.claimed_ports()
+                - &self.old.get(spec.id()).map(|old| old.spec.claimed_ports()).unwrap_or_default()
+        };
+        let mut wanted: BTreeMap<_, Vec<&Spec>> = BTreeMap::new();
+        for spec in specs {
+            new_claims(spec).into_iter().for_each(|port| wanted.entry(port).or_default().push(spec));
+        }
+        let mut conflicts = BTreeMap::new();
+        for other in
+            self.new.services.values().map(|it| &it.spec).chain(specs).take_while(|_| !wanted.is_empty())
+        {
+            for port in other.claimed_ports() {
+                let rival = wanted.get(&port).and_then(|all| all.iter().find(|spec| spec.id() != other.id()));
+                if let Some(spec) =
+                    rival.filter(|spec| [**spec, other].iter().any(|it| it.fixed_ports().contains(&port)))
+                {
+                    // The caller may have no permission to see services of another role.
+                    let owner =
+                        if other.role() == spec.role() { other.id().as_str() } else { "another service" };
+                    conflicts.insert(spec.id(), format!("port {port} is used by {owner}; choose another"));
+                }
+            }
+        }
+        conflicts.iter().for_each(|(id, message)| self.refuse(id, "/labels", message));
     }
 
     /// Services of one role may share a VIP. Another role could take their traffic with it.

@@ -48,6 +48,7 @@ pub use lenient::{nearest, read_lenient};
 pub use mount::VolumeMount;
 pub use parse::{merge, parse_app, parse_pod, rollback_version};
 pub use pod::*;
+pub use ports::FixedPort;
 pub use read::{decode, read_json, repeated_keys};
 pub use resident::{Claim, DiskType, Persistent};
 pub use selector::Selector;

@@ -44,3 +44,5 @@ pub const TEAM_SERVICE_PORTS: u64 = 30_000;
 pub const SERVICE_PORTS: std::ops::RangeInclusive<u16> = 10_000..=20_000;
 /// The service ports on which the edge proxy listens. Lower ports need privileges, and tasks get theirs from 31000 on.
 pub const EDGE_PORTS: std::ops::RangeInclusive<u16> = 1_024..=30_999;
+/// The default ports of SSH, the tunnel, the daemons and tasks. The edge proxy would take them whenever their owners restart.
+pub const NODE_PORTS: [(u16, u16); 4] = [(22, 22), (4_789, 4_789), (5_050, 5_052), (31_000, 32_000)];

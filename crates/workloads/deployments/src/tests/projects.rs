@@ -113,3 +113,28 @@ fn a_restart_policy_counts_only_the_exits_of_the_process() {
         assert_eq!((seen, cluster.status("/once")), (starts, status), "{policy} {reason}");
     }
 }
+
+#[test]
+fn a_service_with_a_loopback_port_stays_on_its_node() {
+    let mut cluster = Cluster::new(3, 4);
+    let spreads = ["v1", "v2", "v3"].map(|version| {
+        cluster.deploy(app("/a", version, 1, json!({"labels": {labels::LOOPBACK_PORTS: "8080:80"}})));
+        cluster.spread()
+    });
+    assert!(spreads.iter().all(|it| *it == spreads[0]), "{spreads:?}");
+}
+
+#[test]
+fn a_worker_that_exits_after_a_while_is_restarted_promptly() {
+    let mut cluster = Cluster::new(1, 4);
+    cluster.deploy(app("/a", "crash", 1, json!({"labels": {labels::PROJECT: "shop"}})));
+    let delays = [false, true].map(|had_settled| {
+        let mut desired = cluster.desired.clone();
+        let mut failure =
+            Failure { had_settled, has_exited: true, ..desired.last_failure(&path("/a")).unwrap().clone() };
+        failure.task.attempt += 1;
+        desired.record_failure(failure.clone());
+        desired.failures[&path("/a")].delays[&failure.task.instance.config()].until_ms - failure.at_ms
+    });
+    assert_eq!(delays, [1_150, 1_000]);
+}

@@ -3,7 +3,9 @@
 use super::{problem, table as key};
 use crate::invalid::quote;
 use crate::validate::is_single_instance;
-use crate::{Autoscale, Decimal, DeployPolicy, Labels, Problem, Sizing, VolumeMount, duration_ms, limits};
+use crate::{
+    Autoscale, Decimal, DeployPolicy, FixedPort, Labels, Problem, Sizing, VolumeMount, duration_ms, limits,
+};
 
 const SHUTDOWN_DELAY_MAX_MS: u64 = 300_000;
 const DEFAULT_WINDOW_MS: u64 = 300_000;
@@ -13,8 +15,16 @@ const DEFAULT_WINDOW_MS: u64 = 300_000;
 pub struct Settings {
     /// The directories that consist of configuration files.
     pub copied_dirs: Vec<String>,
+    /// The paths of the mounts whose host directories are created if they are missing.
+    pub created_dirs: Vec<String>,
     /// Bare names in the named network. They are validated with the task.
     pub aliases: Option<Vec<String>>,
+    /// The segments of its named network.
+    pub segments: Vec<String>,
+    /// Whether its connections stay within its named network.
+    pub internal: bool,
+    /// Ports on its node's 127.0.0.1, each with the container's port.
+    pub loopback_ports: Vec<(FixedPort, u16)>,
     /// Whether tasks get neither `HOST` nor `PORT`.
     pub plain_env: bool,
     /// The Compose project.
@@ -57,6 +67,21 @@ impl Settings {
             health_retries: reader.read(key::HEALTH_RETRIES, "a positive number", |text| {
                 text.parse().ok().filter(|it| *it > 0)
             }),
+            segments: labels
+                .get(key::SEGMENTS)
+                .iter()
+                .flat_map(|list| list.split(','))
+                .map(|name| name.trim().to_owned())
+                .collect(),
+            internal: reader.flag(key::INTERNAL) == Some(true),
+            loopback_ports: reader
+                .read(key::LOOPBACK_PORTS, "a list such as 5432:5432,5140:514/udp", |list| {
+                    list.split(',').map(loopback_port).collect()
+                })
+                .unwrap_or_default(),
+            created_dirs: reader
+                .read(key::CREATED_DIRS, "a JSON list of paths", |list| serde_json::from_str(list).ok())
+                .unwrap_or_default(),
             copied_dirs: dirs.unwrap_or_default(),
             aliases: labels.get(key::ALIASES).map(names),
             after_start: labels.get(key::AFTER_START).map(names).unwrap_or_default(),
@@ -74,6 +99,13 @@ impl Settings {
         };
         (settings, reader.problems)
     }
+}
+
+fn loopback_port(text: &str) -> Option<(FixedPort, u16)> {
+    let (host, rest) = text.trim().split_once(':')?;
+    let (container, protocol) = rest.split_once('/').unwrap_or((rest, "tcp"));
+    let port = FixedPort { number: host.parse().ok()?, udp: protocol == "udp" };
+    matches!(protocol, "tcp" | "udp").then_some((port, container.parse().ok()?))
 }
 
 struct Reader<'a> {

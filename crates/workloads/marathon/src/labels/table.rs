@@ -63,6 +63,8 @@ table! {
     /// In a Compose project: the directories that consist of such files, as a JSON list of paths.
     /// The CLI of 0.4 omits it for the same project, so a change only applies from the next launch.
     COPIED_DIRS = "PROFFER_COPIED_DIRS": Tasks, KeepsRunning, Viewers, AsField;
+    /// The paths of the mounts whose host directories are created if they are missing, as a JSON list.
+    CREATED_DIRS = "PROFFER_CREATED_DIRS": Tasks, Restarts, Viewers, AsLabel;
     /// Followed by a path: an existing persistent volume to mount there.
     VOLUME = "PROFFER_VOLUME:": Tasks, Restarts, Viewers, AsLabel;
     /// In a Compose project: a digest of the secrets and uploaded files, so that their change is deployed.
@@ -73,6 +75,12 @@ table! {
     HEALTH_RETRIES = "PROFFER_HEALTH_RETRIES": Services, Restarts, Viewers, AsLabel;
     /// Bare names in the named network, separated by commas.
     ALIASES = "PROFFER_ALIASES": Tasks, Restarts, Viewers, AsField;
+    /// The segments of its named network that it is in, separated by commas.
+    SEGMENTS = "PROFFER_SEGMENTS": Tasks, Restarts, Viewers, AsLabel;
+    /// `true` keeps its connections within its named network.
+    INTERNAL = "PROFFER_INTERNAL": Tasks, Restarts, Viewers, AsLabel;
+    /// Ports on its node's 127.0.0.1, as in `5432:5432,5140:514/udp`.
+    LOOPBACK_PORTS = "PROFFER_LOOPBACK_PORTS": Services, Restarts, Viewers, AsLabel;
     /// `true` leaves out `HOST` and `PORT`, which many images take for the address to listen on.
     PLAIN_ENV = "PROFFER_PLAIN_ENV": Tasks, Restarts, Viewers, AsLabel;
     /// The Compose project. It makes files read-only, and pins by default.
