@@ -5,6 +5,7 @@
 mod cni;
 mod compose;
 mod overlay;
+mod published;
 mod site;
 mod software;
 mod speed;

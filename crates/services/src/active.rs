@@ -255,7 +255,9 @@ impl Active {
             handle: handle.clone(),
             packages: packages.clone(),
             jobs: jobs.client.clone(),
+            rollouts: crate::api::rollouts::Rollouts::load(&store).await?,
         };
+        let rollouts = Box::pin(crate::api::rollouts::run(services.clone()));
         let autoscaler = Box::pin(crate::autoscale::run(term.clone(), services.clone()));
         let growth = Box::pin(crate::growth::run(admin.clone(), services.clone()));
         let mut workers = JoinSet::new();
@@ -294,6 +296,7 @@ impl Active {
         let background = async {
             tokio::select! {
                 error = engine => error,
+                error = rollouts => error.into(),
                 error = Box::pin(store::format::follow(upgrading)) => error.into(),
                 never = autoscaler => match never {},
                 never = settings => match never {},

@@ -16,6 +16,17 @@ const CONFIG_FILE: &str = "/etc/proffer/services.toml";
 const MASTER_PORT: u16 = 5050;
 const METRICS_PORT: u16 = 5052;
 
+/// The addresses of its agent on which the edge proxy listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EdgeBind {
+    /// All of them.
+    All,
+    /// The one that it advertises.
+    Advertised,
+    /// 127.0.0.1.
+    Loopback,
+}
+
 /// Keeps the services of a proffer cluster running, and serves Marathon's REST API through the masters.
 ///
 /// Run one on each master machine: one instance is active, and the others stand by. Every flag is also a key of the
@@ -39,8 +50,8 @@ pub struct Flags {
     /// The edge proxy's HTTPS port, which its agents must offer [default: 443]
     #[arg(long, env = "PROFFER_EDGE_HTTPS_PORT", value_name = "PORT")]
     edge_https_port: Option<String>,
-    /// Whether the edge proxy listens on all addresses of its agent, or only on its advertised one [default: all]
-    #[arg(long, env = "PROFFER_EDGE_BIND", value_name = "all|advertised")]
+    /// Whether the edge proxy listens on all addresses of its agent, on its advertised one, or on 127.0.0.1 [default: all]
+    #[arg(long, env = "PROFFER_EDGE_BIND", value_name = "all|advertised|loopback")]
     edge_bind: Option<String>,
     /// A secret with the edge proxy's certificate chain and key, as PEM, such as proffer/edge [default: a self-signed certificate]
     #[arg(long, env = "PROFFER_EDGE_CERTIFICATE", value_name = "ROLE/NAME")]
@@ -68,8 +79,7 @@ pub struct Config {
     pub metrics_listen: Option<SocketAddr>,
     pub edge_http_port: u16,
     pub edge_https_port: u16,
-    /// Whether the edge proxy listens only on the advertised address of its agent.
-    pub edge_bind_advertised: bool,
+    pub edge_bind: EdgeBind,
     /// The role and name of a secret.
     pub edge_certificate: Option<(Role, String)>,
     /// Networks with their prefix lengths.
@@ -100,9 +110,11 @@ impl Config {
                 .map_err(|error| error.to_string())
         };
         let port = |text: &str| parse_number(text, 1, u16::MAX.into()).map(|port| port as u16);
-        let is_advertised = |text: &str| match text {
-            "all" | "advertised" => Ok(text == "advertised"),
-            _ => Err(format!("`{text}` is neither all nor advertised")),
+        let bind = |text: &str| match text {
+            "all" => Ok(EdgeBind::All),
+            "advertised" => Ok(EdgeBind::Advertised),
+            "loopback" => Ok(EdgeBind::Loopback),
+            _ => Err(format!("`{text}` is not all, advertised or loopback")),
         };
         let config = Self {
             masters: reader
@@ -112,7 +124,7 @@ impl Config {
             metrics_listen: reader.get("metrics-listen", |text| parse_listen(text, METRICS_PORT)),
             edge_http_port: reader.get("edge-http-port", port).unwrap_or(80),
             edge_https_port: reader.get("edge-https-port", port).unwrap_or(443),
-            edge_bind_advertised: reader.get("edge-bind", is_advertised).unwrap_or(false),
+            edge_bind: reader.get("edge-bind", bind).unwrap_or(EdgeBind::All),
             edge_certificate: reader.get("edge-certificate", parse_secret),
             edge_trusted_proxies: reader.get("edge-trusted-proxies", parse_networks),
             log: reader

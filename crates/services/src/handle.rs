@@ -96,6 +96,7 @@ pub struct Services {
     pub(crate) handle: Handle,
     pub(crate) packages: Packages,
     pub(crate) jobs: crate::jobs::Client,
+    pub(crate) rollouts: crate::api::rollouts::Rollouts,
 }
 
 impl Services {

@@ -33,5 +33,6 @@ async fn suspend(store: &Store, options: &Options) -> Result<(), Error> {
     let desired = services::load(store, options.clone()).await?;
     packages::teardown::suspend(store, now_ms()).await?;
     jobs::suspend(store, now_ms()).await?;
+    crate::api::rollouts::abandon(store).await?;
     services::commit(store, &desired, &desired.suspend_all(), false).await
 }

@@ -27,11 +27,12 @@ services:
     x-proffer: {constraints: [[hostname, IS, n1]]}
 "#;
 
-#[tokio::test]
-async fn each_compose_project_reaches_its_own_database_by_name() {
-    let test = "each_compose_project_reaches_its_own_database_by_name";
-    let Some(busybox) = busybox(test) else { return };
-    let Some(mut cluster) = prepare(test, 2) else { return };
+/// Two agents, and a directory with the image `box.tar`.
+pub(super) fn prepare_with_image(
+    test: &str,
+) -> Option<(proffer_tests::cluster::Cluster, std::path::PathBuf)> {
+    let busybox = busybox(test)?;
+    let mut cluster = prepare(test, 2)?;
     // The agents' namespaces cannot reach a registry on this machine's loopback.
     let (dir, rootfs) = (cluster.dir().join("images"), layer(busybox));
     let config = serde_json::json!({
@@ -54,6 +55,13 @@ async fn each_compose_project_reaches_its_own_database_by_name() {
         .status();
     assert!(packed.expect("tar").success());
     cluster.agents.iter_mut().for_each(|agent| agent.flag("--image-dirs", &dir.to_string_lossy()));
+    Some((cluster, dir))
+}
+
+#[tokio::test]
+async fn each_compose_project_reaches_its_own_database_by_name() {
+    let test = "each_compose_project_reaches_its_own_database_by_name";
+    let Some((cluster, dir)) = prepare_with_image(test) else { return };
     let file = dir.join("compose.yaml");
     fs::write(&file, PROJECT.replace("ARCHIVE", &dir.join("box.tar").to_string_lossy()))
         .expect("a file of ours");

@@ -1,5 +1,6 @@
 //! `proffer service add compose.yaml`.
 
+mod rollouts;
 mod volumes;
 
 use std::fs;
@@ -111,7 +112,7 @@ async fn a_compose_project_is_deployed_in_order_updated_and_pruned() {
     write(cluster, overrides, "services: {web: {x-proffer: {role: other}}}");
     assert!(cli.exits(2, &add).await.1.contains("role"));
     write(cluster, overrides, "services: {web: {secrets: [s]}}\nsecrets: {s: {environment: TAG}}");
-    assert!(cli.exits(2, &add).await.1.contains("need a secured cluster"));
+    assert!(cli.exits(2, &add).await.1.contains("is not secured"));
     write(cluster, overrides, "");
     let planned = cli.exits(0, &format!("{add} --dry-run")).await.0;
     assert!(
@@ -128,7 +129,10 @@ async fn a_compose_project_is_deployed_in_order_updated_and_pruned() {
 
     write(cluster, ".env", "TAG=1\nCODE=0");
     let out = cli.exits(0, &format!("{add} --wait")).await.0;
-    assert!(out.contains("/shop/web created\n") && out.contains("/shop/web port 80 is port 18080"), "{out}");
+    assert!(
+        out.contains("/shop/web created\n") && out.contains("/shop/web port 80 is not published"),
+        "{out}"
+    );
     prints(&cli, "shop/web", "hello 3000 none direct").await;
     until("an instance on each agent", LIMIT, async || {
         (services.api.running("/shop/logs").await.len() == 2).then_some(())
@@ -196,6 +200,19 @@ async fn a_team_deploys_a_compose_project_with_a_secret_in_its_role() {
             "{added:?}"
         );
     }
+    good(run(&admin_token, "service remove --recursive eng/a-b --wait").await);
+    for (project, secret, why) in
+        [("a", "b-c", "did not store it"), ("x-y", "c", ""), ("x_y", "c", "already has the group")]
+    {
+        let file = write(&services.cluster, "other.yaml", &other.replace("NAME", secret));
+        let added = run(&team, &format!("service add {file} --project eng/{project}")).await;
+        assert!((added.code == Some(0)) == why.is_empty() && added.stderr.contains(why), "{added:?}");
+    }
+    let low = json!({"id": "eng/low", "cmd": "true", "instances": 0, "labels": {"HAPROXY_GROUP": "external", "HAPROXY_0_PUBLISH": "25"}});
+    let add = format!("service add {}", write(&services.cluster, "low.json", &low.to_string()));
+    assert_eq!(run(&team, &add).await.code, Some(4));
+    good(run(&admin_token, &add).await);
+    good(run(&team, "service restart eng/low --force").await);
     until("the secret in the output", LIMIT, async || {
         run(&team, "service logs eng/shop/web").await.stdout.contains("hunter2").then_some(())
     })

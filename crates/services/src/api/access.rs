@@ -18,6 +18,8 @@ use crate::task_spec;
 pub(super) struct Access {
     caller: Caller,
     rights: Rights,
+    /// The author of a change that the daemon makes later.
+    pub(super) acts_for: Option<String>,
 }
 
 /// Calls `judge` with a role as the object of an action. Text that is no role needs a grant on all roles.
@@ -34,11 +36,11 @@ pub(super) fn group_role<'a>(tree: &Tree, options: &'a Options, group: &'a PathI
 
 impl Access {
     pub(super) fn new(caller: Caller, rights: Rights) -> Self {
-        Self { caller, rights }
+        Self { caller, rights, acts_for: None }
     }
 
     pub(super) fn author(&self) -> String {
-        self.caller.to_string()
+        self.acts_for.clone().unwrap_or_else(|| self.caller.to_string())
     }
 
     pub(super) fn sees(&self, role: &str) -> bool {
@@ -57,6 +59,11 @@ impl Access {
 
     pub(super) fn changes(&self, role: &str) -> bool {
         in_role(role, |object| self.rights.allow(Action::Launch, object))
+    }
+
+    /// Whether it has a grant on the edge proxy, or on the public agents as a whole.
+    pub(super) fn publishes_low_ports(&self) -> bool {
+        self.changes(Role::public().as_str()) || self.changes(proffer_types::team::EDGE_ROLE)
     }
 
     pub(super) fn changes_all(&self) -> bool {
@@ -155,6 +162,12 @@ impl Access {
                     || before.spec.instances() < after.spec.instances()
                     || before.spec.labels() != after.spec.labels()
             });
+            let had = before.map(|before| before.spec.fixed_ports()).unwrap_or_default();
+            let is_new_and_low =
+                |(_, port): &(usize, proffer_marathon::FixedPort)| port.number < 1_024 && !had.contains(port);
+            if after.spec.published().iter().any(is_new_and_low) && !self.publishes_low_ports() {
+                self.require(Role::public().as_str())?;
+            }
             if launches && after.spec.is_resident() {
                 self.require_volumes(after.spec.role())?;
             }

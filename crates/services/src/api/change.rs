@@ -142,7 +142,7 @@ pub(super) struct Target {
     pub tree: Tree,
     named: Vec<PathId>,
     warnings: Vec<String>,
-    /// Why it would disable a route that is serving.
+    /// Why it would disable a route or a service that is serving.
     outage: Option<String>,
 }
 
@@ -169,7 +169,10 @@ pub(super) fn target(
     access.check_change(old, &tree, options)?;
     names::check(old, &tree)?;
     if !view.secured && named.iter().filter_map(|id| tree.get(id)).any(|it| !it.spec.secrets().is_empty()) {
-        warnings.push("secrets need a secured cluster, so instances that use them will fail".to_owned());
+        warnings.push(
+            "the cluster is not secured: its secrets work only in `proffer dev`, which does not encrypt them"
+                .to_owned(),
+        );
     }
     for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
         warnings.extend(unfit(view, &service.spec));
@@ -178,7 +181,18 @@ pub(super) fn target(
     warnings.extend(volumes::other_writers(old, &tree, access));
     let (of_routes, outage) = view.edge.preview(&tree, &view.desired, &view.actual);
     warnings.extend(of_routes);
+    let outage = outage.or_else(|| stranded(view, &tree));
     Ok(Target { tree, named, warnings, outage })
+}
+
+/// Why a project's service would stop on an agent that cannot start its successor.
+fn stranded(view: &View, tree: &Tree) -> Option<String> {
+    tree.changed_since(view.desired.tree()).iter().find_map(|id| {
+let (old, new) = (view.desired.tree().get(id)?, tree.get(id).filter(|it| it.spec.settings().project.is_some())?);
+let restarts = old.last_config_change_at != new.last_config_change_at && new.spec.instances() > 0;
+let mut agents = super::rollouts::running(view, old).filter_map(|it| view.actual.agent(it.agent));
+let host = &agents.find(|it| it.draining || it.closed).filter(|_| restarts && old.spec.has_own_data() && new.spec.has_own_data())?.host;
+Some(format!("{id} would stop and not start again, because its data is on {host}, which takes no tasks: end its maintenance, run `proffer volume move`, or use --force")) })
 }
 
 /// Why an instance would not fit even on an empty cluster.

@@ -38,6 +38,18 @@ impl Fault {
         Self::new(404, format!("{kind} '{id}' does not exist"))
     }
 
+    /// Its message, with the details of an invalid definition.
+    pub(super) fn text(&self) -> String {
+        let body: Value = serde_json::from_slice(&self.0.body).unwrap_or_default();
+        let details = body["details"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it["errors"].as_array())
+            .flatten();
+        Vec::from_iter([&body["message"]].into_iter().chain(details).filter_map(Value::as_str)).join(": ")
+    }
+
     pub(super) fn method(allowed: &str) -> Self {
         Self(Self::new(405, format!("Method not allowed: use {allowed}")).0.with_header("allow", allowed))
     }

@@ -22,6 +22,7 @@ mod projects;
 mod queue;
 mod records;
 mod resume;
+pub(crate) mod rollouts;
 mod scale;
 mod services;
 mod tasks;

@@ -1,4 +1,5 @@
-//! `/proffer/v1/projects`: what the CLI asks before it deploys a Compose project. A team may not list the agents itself.
+//! `/proffer/v1/projects`: a Compose project as a whole, and what the CLI asks before it deploys one.
+//! A team may not list the agents itself.
 
 use std::time::Duration;
 
@@ -7,13 +8,14 @@ use proffer_cluster::{AgentState, Fit, Requirement};
 use proffer_deployments::project::Project;
 use proffer_deployments::{Actual, Group};
 use proffer_jobs::{Definition, Zones, parse_job};
-use proffer_marathon::project::{ImageFacts, StorageRequest};
+use proffer_marathon::project::{ImageFacts, Overview, PortStatus, StorageRequest, Survey};
 use proffer_marathon::{PathId, Spec, parse_app};
-use proffer_types::{Role, features, level};
+use proffer_types::{Quantities, Role, features, level};
 use tokio::time::timeout;
 
 use super::call::{Call, split_verb};
 use super::fault::{Fault, Reply, ok};
+use super::jobs::JobCall;
 use crate::task_spec;
 
 /// Agents can differ in their credentials, mirrors and cached images.
@@ -23,16 +25,93 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(9);
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let (group, verb) = split_verb(path)?;
     let role = Role::new(group.segments().next().unwrap_or_default()).map_err(|_| call.no_route())?;
+    if call.method() == "GET" && verb.is_empty() {
+        return overview(call, &group, &role);
+    }
     call.access.require(role.as_str())?;
     match (call.method(), verb.as_slice()) {
         ("GET", ["survey"]) => {
-            ok(&Project { group: &group, desired: &call.view.desired, actual: &observe(call).await?.0 }
-                .survey())
+            let rollout = call.services.rollouts.get(&group).unwrap_or_default();
+            let survey =
+                Project { group: &group, desired: &call.view.desired, actual: &observe(call).await?.0 }
+                    .survey();
+            ok(&Survey {
+                identity: call.services.rollouts.lock().await.identities.get(&group).cloned(),
+                denies_low_ports: !call.access.publishes_low_ports(),
+                ended_rollout: rollout.id - u64::from(rollout.is_active()),
+                ..survey
+            })
         }
+        ("POST", ["identity"]) => {
+            let identity = serde_json::from_value(call.body()?).map_err(|error| Fault::new(400, error))?;
+            ok(&call.services.rollouts.lock().await.identify(group, identity).await?)
+        }
+        ("POST", ["rollout"]) => super::rollouts::submit(call, group, &role).await,
         ("POST", ["image"]) => image(call, &group, &role).await,
         ("POST", ["storage"]) => storage(call, group, &role).await,
         _ => Err(call.no_route()),
     }
+}
+
+/// The project that has created a service or a job.
+fn project_of(spec: &Spec) -> Option<PathId> {
+    PathId::parse(spec.settings().project.as_ref()?, &PathId::root())
+        .ok()
+        .filter(|group| *group == spec.id().parent())
+}
+
+fn spec_of(job: &proffer_jobs::Entry) -> Option<&Spec> {
+    Some(&job.record.definition.meaning().ok()?.0)
+}
+
+fn overview(call: &Call, group: &PathId, role: &Role) -> Reply {
+    let (view, all_jobs) = (&call.view, JobCall::new(call));
+    let is_own = |spec: &Spec| project_of(spec).as_ref() == Some(group) && call.access.sees(spec.role());
+    let rollout = call.services.rollouts.get(group).filter(|_| call.access.sees(role.as_str()));
+    let (mut all, mut specs) = (Overview { rollout, ..Overview::default() }, Vec::new());
+    for (job, spec) in all_jobs.visible().filter_map(|job| Some((job, spec_of(job).filter(|it| is_own(it))?)))
+    {
+        all.jobs.push(job.id().to_owned());
+        all.volumes.extend(spec.mounts().map(|(name, _)| name));
+        specs.push(spec);
+    }
+    for service in view.desired.tree().services_in(group).filter(|it| is_own(&it.spec)) {
+        all.volumes.extend(super::volumes::records(view, service).into_iter().map(|volume| volume.name));
+        all.ports.extend(view.edge.ports(&service.spec).into_iter().chain(loopback_ports(view, service)));
+        specs.push(&service.spec);
+    }
+    all.network =
+        specs.iter().find_map(|spec| spec.network().filter(|name| *name == group.name())).map(str::to_owned);
+    if specs.is_empty() && all.rollout.is_none() { Err(Fault::missing("Project", group)) } else { ok(&all) }
+}
+
+fn loopback_ports(view: &crate::View, service: &proffer_marathon::Service) -> Vec<PortStatus> {
+    let hosts = super::rollouts::running(view, service)
+        .filter_map(|it| Some(view.actual.agent(it.agent)?.host.clone()));
+    let hosts = std::collections::BTreeSet::from_iter(hosts);
+    let status = |&(port, container_port): &(proffer_marathon::FixedPort, u16)| PortStatus {
+        service: service.id().to_string(),
+        container_port,
+        protocol: if port.udp { "udp" } else { "tcp" }.into(),
+        edge_port: port.number,
+        loopback: true,
+        addresses: hosts.iter().cloned().collect(),
+        ..PortStatus::default()
+    };
+    service.spec.settings().loopback_ports.iter().map(status).collect()
+}
+
+/// Removes the jobs of the projects that are in `group`, or are that group. Returns a warning for each that stays.
+pub(super) async fn remove_jobs(call: &Call, group: &PathId) -> Vec<String> {
+    let (jobs, mut warnings) = (JobCall::new(call), Vec::new());
+    for job in jobs.visible() {
+        if spec_of(job).and_then(project_of).is_some_and(|it| it == *group || it.is_child_of(group))
+            && let Err(fault) = jobs.remove(job.id(), true).await
+        {
+            warnings.push(format!("job {} is kept: {}", job.id(), fault.text()));
+        }
+    }
+    warnings
 }
 
 /// The loop's own list lacks the volumes of the last seconds.
@@ -104,11 +183,26 @@ async fn storage(call: &Call, group: PathId, role: &Role) -> Reply {
         task_spec::needs(spec)?;
         check_features(spec, &actual, is_upgraded)?;
     }
-    check_exclusive(&parts, &rows)?;
+    let tree = call.view.desired.tree();
+    let others = Vec::from_iter(
+        tree.services()
+            .values()
+            .map(|it| &it.spec)
+            .filter(|it| it.id().parent() != group && it.role() == role.as_str()),
+    );
+    check_exclusive(&parts, &others, &rows)?;
     let project = Project { group: &group, desired: &call.view.desired, actual: &actual };
     let plan = project.plan(&request, &parts, task_spec::features).map_err(|why| Fault::new(409, why))?;
     if !plan.create.is_empty() || !request.adopt.is_empty() {
         call.access.require_volumes(role.as_str())?;
+    }
+    if !call.flag("force", false)? && !call.flag("adopt", false)? {
+        let bytes = plan
+            .create
+            .keys()
+            .filter_map(|name| request.sizes.get(name))
+            .fold(0, |sum: u64, it| sum.saturating_add(*it));
+        check_limit(call, role, &apps, bytes).await?;
     }
     if call.flag("adopt", false)? {
         let (mut names, legacy) = (request.adopt, project.survey().legacy);
@@ -138,11 +232,43 @@ fn check_features(spec: &Spec, actual: &Actual, is_upgraded: bool) -> Result<(),
         .map_err(|why| Fault::new(409, why))
 }
 
-fn check_exclusive(parts: &Group, rows: &[Volume]) -> Result<(), Fault> {
+/// Such a launch must also fit the role's limit, together with new volumes of `bytes`.
+async fn check_limit(call: &Call, role: &Role, apps: &[Spec], bytes: u64) -> Result<(), Fault> {
+    let amounts = |spec: &Spec, count: u64| {
+        let mut each = proffer_cluster::scalars(spec.resources());
+        each[2] = spec.claims().fold(each[2], |sum, claim| sum.saturating_add(claim.bytes()));
+        proffer_cluster::quantities(each.map(|amount| amount.saturating_mul(count)))
+    };
+    let (mut before, mut after) = (Quantities::default(), Quantities::default());
+    for spec in apps.iter().filter(|spec| spec.has_own_data()) {
+        let Some(old) = call.view.desired.tree().get(spec.id()) else { continue };
+        let count = super::rollouts::running(&call.view, old).count() as u64;
+        before = before.saturating_add(&amounts(&old.spec, count));
+        after = after.saturating_add(&amounts(spec, count.min(spec.instances().into())));
+    }
+    let more = after.without(&before);
+    if more.is_empty() {
+        return Ok(());
+    }
+    let more = more.saturating_add(&proffer_cluster::quantities([0, 0, bytes, 0]));
+    match crate::quota::ask(&call.services.jobs.admin, &(role.clone(), more)).await {
+        Some(found) if found.cause == proffer_marathon::status::Cause::Limit => Err(Fault::new(
+            409,
+            format!(
+                "services with storage would stop, and could not start again with more resources. {} Ask for less or for a higher limit, or add --force",
+                found.message
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn check_exclusive(parts: &Group, others: &[&Spec], rows: &[Volume]) -> Result<(), Fault> {
     for Volume { name, .. } in rows.iter().filter(|it| !it.shared) {
         let mounts = |spec: &&&Spec| spec.mounts().any(|(own, _)| own == *name);
         let tasks = parts.apps.iter().filter(mounts).map(|it| it.instances() as usize).sum::<usize>();
-        if tasks + parts.jobs.iter().filter(mounts).take(1).count() > 1 {
+        let tasks = tasks + parts.jobs.iter().filter(mounts).take(1).count();
+        if tasks > 1 || (tasks == 1 && others.iter().filter(mounts).any(|it| it.instances() > 0)) {
             return Err(Fault::new(
                 409,
                 format!(

@@ -45,7 +45,16 @@ pub(super) async fn change(call: &Call, method: &str, id: PathId, verb: &[&str])
         ("POST", _, ["restart"]) => restart(call, id).await,
         ("POST", _, ["rollback"]) => roll_back(call, &id).await,
         ("DELETE", false, []) if groups::find(call, &id).is_err() => call.remove(Kind::Any, id).await,
-        ("DELETE", false, []) if call.flag("recursive", false)? => groups::remove(call, id).await,
+        ("DELETE", false, []) if call.flag("recursive", false)? => {
+            // No step of a rollout may come between the removal of the services and that of the rollout.
+            let mut rollouts = call.services.rollouts.lock().await;
+            let mut outcome = groups::remove(call, id.clone()).await?;
+            if !call.is_dry_run() {
+                rollouts.forget(&id, &call.access).await?;
+                outcome.warnings.extend(super::projects::remove_jobs(call, &id).await);
+            }
+            Ok(outcome)
+        }
         ("DELETE", false, []) => {
             Err(Fault::new(409, format!("'{id}' is a group: remove it recursively to stop all its services")))
         }
@@ -83,8 +92,14 @@ async fn add(call: &Call) -> Result<Outcome, Fault> {
     // As `docker compose up` starts the containers that have exited.
     let ids = document.services.iter().map(|spec| spec.id());
     let exited = Vec::from_iter(ids.filter(|id| call.view.desired.exited(id) != (0, 0)).cloned());
+    let removed =
+        call.parameters("remove").map(|id| super::call::path_id(&[id])).collect::<Result<Vec<_>, _>>()?;
     call.deploy(call.flag("force", false)?, move |draft| {
         draft.warn(warnings);
+        for id in &removed {
+            draft.existing(Kind::Any, id)?;
+            draft.edit.remove(id);
+        }
         for group in document.groups.iter().filter(|group| !group.id.is_root()) {
             draft.access.require_in(draft.tree, draft.options, &group.id)?;
         }

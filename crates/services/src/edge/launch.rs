@@ -14,9 +14,9 @@ use proffer_types::container::{
 };
 use proffer_types::record::{ExecutorSpec, TaskSpec};
 use proffer_types::team::{CLUSTER_ROLE, EDGE_RESERVATION};
-use proffer_types::{ExecutorId, Quantities, Resources, Role, TaskId, TaskLaunch, features};
+use proffer_types::{ExecutorId, Quantities, Ranges, Resources, Role, TaskId, TaskLaunch, features};
 
-use crate::config::Config;
+use crate::config::{Config, EdgeBind};
 use crate::offers::{Accept, Draft, Stock};
 
 /// The executor's id, and the start of the task's.
@@ -36,8 +36,9 @@ const FIND_PROGRAM: &str = r#"[ -x "$0" ] && exec "$0" edge; exec proffer-servic
 pub(crate) struct EdgeConfig {
     pub(crate) http_port: u16,
     pub(crate) https_port: u16,
-    /// Whether to listen only on the agent's advertised address.
-    pub(crate) bind_advertised: bool,
+    pub(crate) bind: EdgeBind,
+    /// It never listens on these, because its node may also be a master.
+    pub(crate) master_ports: Vec<u16>,
     /// The role and name of a secret with the certificate and key for HTTPS.
     pub(crate) certificate: Option<(Role, String)>,
     /// See [`Settings::trusted_proxies`].
@@ -61,7 +62,12 @@ impl From<&Config> for EdgeConfig {
         Self {
             http_port: config.edge_http_port,
             https_port: config.edge_https_port,
-            bind_advertised: config.edge_bind_advertised,
+            bind: config.edge_bind,
+            master_ports: config
+                .masters
+                .iter()
+                .filter_map(|it| it.rsplit(':').next()?.parse().ok())
+                .collect(),
             certificate: config.edge_certificate.clone(),
             trusted_proxies: config.edge_trusted_proxies.clone(),
         }
@@ -71,6 +77,8 @@ impl From<&Config> for EdgeConfig {
 /// `proffer-services edge`, which an agent starts as the executor of a router.
 pub fn run_router() -> ExitCode {
     let run = || -> anyhow::Result<()> {
+        // HAProxy gets its sockets from this process, and so needs no capability.
+        let _ = rustix::thread::clear_ambient_capability_set();
         proffer_support::telemetry::init(
             proffer_support::telemetry::Format::Text,
             proffer_support::telemetry::DEFAULT_FILTER,
@@ -122,12 +130,28 @@ pub(super) fn router(
     Some((id, draft.accept(false, Duration::ZERO)))
 }
 
+/// The ports that neither tasks nor the node's daemons have.
+fn unclaimed_ports(config: &EdgeConfig, agent: &Agent) -> Ranges {
+    let ranges = |all: &[(u16, u16)]| {
+        Ranges::new("ports", all.iter().map(|(first, last)| (u64::from(*first), u64::from(*last))))
+            .expect("they do not overlap")
+    };
+    let free = ranges(&[(1, u16::MAX)]).without(&ranges(&proffer_marathon::limits::NODE_PORTS));
+    let free = config.master_ports.iter().fold(free, |free, port| free.without(&port_ranges([*port])));
+    agent.total.values().fold(free, |free, pool| free.without(pool.ports()))
+}
+
 fn steps(config: &EdgeConfig, agent: &Agent, task_id: TaskId, stock: &mut Stock) -> Option<Vec<Step>> {
     let (has, owned) = (agent.features.as_ref()?, agent.edge_pool()?.ports());
     // It holds no service ports: they change while it runs, and each held port is a variable of the task.
     let ports = port_ranges([config.http_port, config.https_port]).intersection(owned);
     let port = |number: u64| u16::try_from(number).unwrap_or(u16::MAX);
-    let agent_ports = owned.iter().map(|(first, last)| (port(first), port(last))).collect();
+    let others = if has.contains(features::EDGE_ANY_PORT) {
+        unclaimed_ports(config, agent)
+    } else {
+        Ranges::default()
+    };
+    let agent_ports = owned.union(&others).iter().map(|(first, last)| (port(first), port(last))).collect();
     let holds = |(cpus, memory)| Quantities::scalars(cpus, memory, 0, 0);
     let mut take = |amounts| {
         let drawn = stock.free.draw_reserved_first(&Resources::unreserved(amounts))?;
@@ -153,13 +177,22 @@ fn steps(config: &EdgeConfig, agent: &Agent, task_id: TaskId, stock: &mut Stock)
         executor.argv = vec!["/bin/sh".into(), "-c".into(), FIND_PROGRAM.into(), own];
     }
     let bind = match agent.address.parse() {
-        Ok(address) if config.bind_advertised => address,
+        _ if config.bind == EdgeBind::Loopback => Ipv4Addr::LOCALHOST.into(),
+        Ok(address) if config.bind == EdgeBind::Advertised => address,
         Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
     let EdgeConfig { http_port, https_port, .. } = *config;
     let trusted_proxies = config.trusted_proxies.clone();
-    let settings = Settings { bind, http_port, https_port, agent_ports, certificate, trusted_proxies };
+    let settings = Settings {
+        bind,
+        advertised: agent.address.parse().ok(),
+        http_port,
+        https_port,
+        agent_ports,
+        certificate,
+        trusted_proxies,
+    };
     let spec = TaskSpec {
         resources,
         kill_grace_ms: GRACE_MS,

@@ -103,6 +103,8 @@ pub(crate) struct Edge {
     inputs: Option<Arc<settings::Inputs>>,
     /// Whether the table lacks their last change.
     has_new_inputs: bool,
+    /// The ports of the routes, and the first table that had them.
+    ports_since: (Vec<(u16, bool)>, Generation),
     routers: BTreeMap<AgentId, Router>,
     attempts: BTreeMap<AgentId, Attempts>,
     waits: BTreeMap<InstanceId, Wait>,
@@ -130,6 +132,7 @@ impl Edge {
             routes,
             inputs: None,
             has_new_inputs: false,
+            ports_since: Default::default(),
             table,
             routers,
             attempts,
@@ -401,7 +404,11 @@ impl Edge {
                     continue;
                 };
                 let serves = instance.serves(spec);
-                if !serves && !instance.is_last_resort() {
+                // In Docker, health does not affect a published port.
+                let is_published = spec.settings().project.is_some()
+                    && instance.state() == State::Running
+                    && !instance.is_ending();
+                if !serves && !is_published && !instance.is_last_resort() {
                     continue;
                 }
                 joining.extend((serves && instance.route == Route::Joining).then_some(&instance.id));
@@ -435,6 +442,13 @@ impl Edge {
             || self.table.generation.1 == 0
         {
             self.table.generation.1 += 1;
+            let ports = routes.iter().flat_map(|route| {
+                route.ports.iter().map(|it| (*it, false)).chain(route.udp_ports.iter().map(|it| (*it, true)))
+            });
+            let ports = Vec::from_iter(ports);
+            if ports != self.ports_since.0 {
+                self.ports_since = (ports, self.table.generation);
+            }
             self.table.routes = routes;
         }
         let confirmed = Vec::from_iter(self.routers.values().map(Router::confirmed));

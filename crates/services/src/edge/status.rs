@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::config::EdgeBind;
 use crate::router::{Mode, NOT_SELECTED, Route, Routes, has_labels};
 use proffer_deployments::{Actual, Desired};
+use proffer_marathon::project::PortStatus;
 use proffer_marathon::status::Endpoint;
-use proffer_marathon::{PathId, Tree};
+use proffer_marathon::{PathId, Spec, Tree};
 use proffer_types::TaskState;
 
 use super::{CONFIRM_MS, Edge, earlier_in_use, launch};
@@ -19,7 +21,21 @@ struct Site {
     serving: bool,
     problem: Option<String>,
     closed_ports: BTreeMap<u16, String>,
+    closed_udp_ports: Option<BTreeMap<u16, String>>,
     rejected: BTreeSet<String>,
+    /// Whether it has reported on the present ports.
+    is_current: bool,
+}
+
+impl Site {
+    /// Why it does not listen on a port.
+    fn closure(&self, port: u16, protocol: &str) -> Option<&str> {
+        match (protocol, &self.closed_udp_ports) {
+            ("udp", None) => self.serving.then_some("this proxy relays no UDP"),
+            ("udp", Some(closed)) => closed.get(&port).map(String::as_str),
+            _ => self.closed_ports.get(&port).map(String::as_str),
+        }
+    }
 }
 
 /// The state of the edge proxy at one moment.
@@ -62,7 +78,13 @@ impl Edge {
             };
             Site {
                 host: agent.host.clone(),
-                address: agent.address.clone(),
+                address: if self.config.bind == EdgeBind::Loopback {
+                    "127.0.0.1".into()
+                } else {
+                    agent.address.clone()
+                },
+                is_current: report.is_some_and(|report| report.generation >= self.ports_since.1),
+                closed_udp_ports: report.and_then(|report| report.closed_udp_ports.clone()),
                 serving: report.is_some_and(|report| report.serving) && !agent.contact.is_silent(),
                 problem,
                 rejected: report.map(|report| report.rejected.clone()).unwrap_or_default(),
@@ -125,7 +147,59 @@ impl EdgeStatus {
             .into_iter()
             .flat_map(|host| [(self.http_port, "http", host), (self.https_port, "https", host)]);
         let protocol = if route.mode() == Mode::Http { "http" } else { "tcp" };
-        web.chain(route.ports.iter().map(|port| (*port, protocol, ""))).collect()
+        let own = route
+            .ports
+            .iter()
+            .filter(|port| matches!(port, 80 | 443) || ![self.http_port, self.https_port].contains(port));
+        web.chain(own.map(|port| (*port, protocol, "")))
+            .chain(route.udp_ports.iter().map(|port| (*port, "udp", "")))
+            .collect()
+    }
+
+    /// Where each port of a service is reached by number: at the one that it publishes, or else at its service port.
+    pub(crate) fn ports(&self, spec: &Spec) -> Vec<PortStatus> {
+        let published = BTreeMap::from_iter(spec.published());
+        let status = |(index, port): (usize, &proffer_marathon::Port<'_>)| {
+            let protocol = if port.protocol.tcp() { "tcp" } else { "udp" };
+            let own = self
+                .routes(spec.id())
+                .filter(|(of, ..)| *of == index)
+                .flat_map(|(_, route, _)| self.listeners(route));
+            let mut numbers =
+                Vec::from_iter(own.filter(|(.., host)| host.is_empty()).map(|(number, ..)| number));
+            numbers.sort_by_key(|number| published.get(&index).is_none_or(|it| it.number != *number));
+            let serving = self.sites.iter().filter(|site| site.serving && site.is_current);
+            let addresses = |number: u16| {
+                let open = serving.clone().filter(|site| site.closure(number, protocol).is_none());
+                Vec::from_iter(open.filter_map(|site| {
+                    Some(std::net::SocketAddr::new(site.address.parse().ok()?, number).to_string())
+                }))
+            };
+            let is_disabled = self
+                .routes
+                .warnings
+                .get(spec.id())
+                .into_iter()
+                .flatten()
+                .any(|it| it.path.starts_with(&format!("/labels/HAPROXY_{index}_")))
+                && self.routes(spec.id()).all(|(of, ..)| of != index);
+            let open = numbers.iter().copied().find(|number| !addresses(*number).is_empty());
+            let pending = !numbers.is_empty()
+                && self.sites.iter().any(|site| !site.is_current && site.problem.is_none());
+            PortStatus {
+                service: spec.id().to_string(),
+                container_port: port.container_port,
+                protocol: protocol.into(),
+                edge_port: open.or_else(|| numbers.first().copied()).unwrap_or(port.service_port),
+                loopback: false,
+                addresses: open.map(addresses).unwrap_or_default(),
+                pending,
+                refused: open.is_none()
+                    && !pending
+                    && (is_disabled || (!numbers.is_empty() && serving.clone().next().is_some())),
+            }
+        };
+        spec.ports().iter().enumerate().map(status).collect()
     }
 
     /// Where a service is reached through the edge proxy. Their names are `edge-` and the index of the port.
@@ -138,7 +212,7 @@ impl EdgeStatus {
                     address: site.address.clone(),
                     port,
                     dns: host.to_owned(),
-                    healthy: has_servers && site.serving && !site.closed_ports.contains_key(&port),
+                    healthy: has_servers && site.serving && site.closure(port, protocol).is_none(),
                     protocol: protocol.to_owned(),
                     task: None,
                 }));
@@ -194,8 +268,7 @@ impl EdgeStatus {
         }
         if self.sites.is_empty() {
             problems.push(
-                "no agent runs the edge proxy: add one with `proffer join --edge` or `proffer join --public`, \
-                 or start `proffer dev` with `--public-agents 1`"
+                "no agent runs the edge proxy: add one with `proffer join --edge` or `proffer join --public`"
                     .to_owned(),
             );
         }
@@ -205,11 +278,12 @@ impl EdgeStatus {
         problems.extend(BTreeSet::from_iter(
             hosts.filter_map(|(route, host)| self.certificate_problem(route, host)),
         ));
-        let ports: Vec<u16> =
-            self.routes(id).flat_map(|(_, route, _)| self.listeners(route)).map(|(port, ..)| port).collect();
-        for Site { host, problem, closed_ports, .. } in &self.sites {
+        let listeners = self.routes(id).flat_map(|(_, route, _)| self.listeners(route));
+        let ports = BTreeSet::from_iter(listeners.map(|(port, protocol, _)| (port, protocol)));
+        for site @ Site { host, problem, .. } in &self.sites {
             problems.extend(problem.iter().map(|problem| format!("edge proxy on {host}: {problem}")));
-            let closed = closed_ports.iter().filter(|(port, _)| ports.contains(port));
+            let closed =
+                ports.iter().filter_map(|(port, protocol)| Some((port, site.closure(*port, protocol)?)));
             problems.extend(
                 closed
                     .map(|(port, why)| format!("edge proxy on {host}: cannot listen on port {port}: {why}")),

@@ -54,7 +54,8 @@ impl Bench {
         let config = EdgeConfig {
             http_port: 80,
             https_port: 443,
-            bind_advertised: false,
+            bind: crate::config::EdgeBind::All,
+            master_ports: Vec::new(),
             certificate: None,
             trusted_proxies: None,
         };

@@ -36,6 +36,9 @@ const HTTP_LOG: &str = "  log stdout len 4096 format raw local0
   log-format '%tr %ci %ft %{+Q,+E}[var(txn.host)] %HM %{+Q,+E}HPO %HV %ST %B %Ta %ts %b %si:%sp'
 ";
 const TCP_LOG: &str = "  log stdout format raw local0\n  log-format '%t %ci %ft %B %Tt %ts %b %si:%sp'\n";
+/// Published on port 80, a service may be silent for as long as on any other port.
+const PUBLISHED_TIMEOUT_MS: u64 = 3_600_000;
+
 /// The file with the certificates and their host names, in the router's directory.
 pub(super) const CERTIFICATE_LIST: &str = "certificates.list";
 
@@ -74,9 +77,26 @@ pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> Str
     let tls = format!(" ssl crt-list '{}' alpn h2,http/1.1", frame.dir.join(CERTIFICATE_LIST).display());
     for (name, port, options) in [("http", http_port, ""), ("https", https_port, tls.as_str())] {
         if let Some(fd) = frame.sockets.get(&port) {
-            out += &format!("frontend {name}\n  bind fd@{fd}{options}\n{http}");
+            // Above 1023, any service could have the number without a grant.
+            let fallback =
+                routes.iter().find(|route| matches!(port, 80 | 443) && route.ports.contains(&port));
+            let mut bind = format!("fd@{fd}");
+            if port == https_port && (fallback.is_some() || routes.iter().any(|it| !it.tls_hosts.is_empty()))
+            {
+                let inner = format!("'unix@{}'", frame.dir.join("https.sock").display());
+                out += &format!(
+                    "frontend tls\n  bind {bind}\n{tcp}{}",
+                    passthrough(&routes, fallback.copied(), &inner)
+                );
+                bind = inner + " accept-proxy";
+            }
+            out += &format!("frontend {name}\n  bind {bind}{options}\n{http}");
             out += &format!("  use_backend channel if {{ var(txn.host) -m str {} }}\n", frame.channel.host);
-            virtual_hosts(&mut out, &routes);
+            virtual_hosts(
+                &mut out,
+                &routes,
+                fallback.copied().filter(|it| port == http_port && it.mode() == Mode::Http),
+            );
         }
     }
     out += &format!(
@@ -128,7 +148,34 @@ pub(crate) fn server(address: SocketAddr) -> String {
     format!("{}:{} {SERVER_OPTIONS}", address.ip(), address.port())
 }
 
-fn virtual_hosts(out: &mut String, routes: &[&Route]) {
+/// The condition that the host name in `sample` is `host`, which may be a wildcard.
+fn is_host(sample: &str, host: &str) -> String {
+    let (part, host) = host.strip_prefix("*.").map_or(("", host), |domain| (",field(2,.,0)", domain));
+    format!("{{ {sample}{part} -m str {host} }}")
+}
+
+/// Passes TLS on by its server name. The other names that services hold go to the HTTPS frontend at `inner`.
+fn passthrough(routes: &[&Route], fallback: Option<&Route>, inner: &str) -> String {
+    let mut out =
+        "  tcp-request inspect-delay 5s\n  tcp-request content accept if { req.ssl_hello_type 1 }\n"
+            .to_owned();
+    let held = routes.iter().flat_map(|route| &route.held_hosts).map(|host| (host, "terminate"));
+    // Of several routes to one port, the first has the instances of all its versions. Wildcards come last.
+    let own = routes.iter().flat_map(|route| route.tls_hosts.iter().map(|host| (host, route.name.as_str())));
+    for ((_, host), name) in
+        BTreeMap::from_iter(held.chain(own.rev()).map(|(host, name)| ((host.starts_with('*'), host), name)))
+    {
+        out += &format!("  use_backend {name} if {}\n", is_host("req.ssl_sni,lower", host));
+    }
+    // The inner frontend has the timeouts.
+    out + &format!(
+        "  default_backend {}\nbackend terminate\n  mode tcp\n  timeout tunnel 24h\n  server https {inner} send-proxy-v2\n",
+        fallback.map_or("terminate", |route| &route.name)
+    )
+}
+
+/// `fallback` gets the requests for host names that no service holds.
+fn virtual_hosts(out: &mut String, routes: &[&Route], fallback: Option<&Route>) {
     let mut rules: Vec<(&str, &str, &str)> = Vec::new();
     for route in routes {
         rules.extend(
@@ -143,10 +190,12 @@ fn virtual_hosts(out: &mut String, routes: &[&Route]) {
     rules.dedup();
     for (host, path, name) in rules {
         let path = if path.is_empty() { String::new() } else { format!(" {{ path_beg {path} }}") };
-        let (part, host) = host.strip_prefix("*.").map_or(("", host), |domain| (",field(2,.,0)", domain));
-        *out += &format!("  use_backend {name} if {{ var(txn.host){part} -m str {host} }}{path}\n");
+        *out += &format!("  use_backend {name} if {}{path}\n", is_host("var(txn.host)", host));
     }
-    *out += "  default_backend none\n";
+    for host in fallback.iter().flat_map(|route| &route.held_hosts) {
+        *out += &format!("  use_backend none if {}\n", is_host("var(txn.host)", host));
+    }
+    *out += &format!("  default_backend {}\n", fallback.map_or("none", |route| &route.name));
 }
 
 fn backend(out: &mut String, route: &Route, https_port: u16) {
@@ -160,7 +209,9 @@ fn backend(out: &mut String, route: &Route, https_port: u16) {
     // Without idle connections to servers, a server that has no session can be stopped.
     let mode = if route.mode() == Mode::Http { "http\n  option http-server-close" } else { "tcp" };
     *out += &format!("backend {}\n  mode {mode}\n  balance {balance}\n", route.name);
-    if let Some(ms) = route.behaviour.timeout_ms {
+    if let Some(ms) =
+        route.behaviour.timeout_ms.or_else(|| route.ports.contains(&80).then_some(PUBLISHED_TIMEOUT_MS))
+    {
         *out += &format!("  timeout server {ms}\n  timeout tunnel {ms}\n");
     }
     if route.behaviour.sticky {

@@ -46,6 +46,10 @@ pub(super) async fn cut_off(
         |route: &Route| is_down(route) && route.servers.values().all(|it| lost.contains(&it.ip()));
     let mut ports =
         BTreeSet::from_iter(routes.clone().filter(|it| is_cut_off(it)).flat_map(|it| &it.ports).copied());
+    // The host names share these with the service that publishes them.
+    ports.retain(|port| {
+        !web_ports.contains(port) || table.routes.iter().all(|route| route.matches.is_empty())
+    });
     // A single address is probably dead for all proxies, and visitors then prefer a 503.
     let mut named = routes.filter(|route| !route.matches.is_empty()).peekable();
     if lost.len() > 1 && named.peek().is_some() && named.all(is_cut_off) {

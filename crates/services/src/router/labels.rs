@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proffer_marathon::{Spec, Warning, duration_ms, limits};
+use proffer_marathon::{FixedPort, Spec, Warning, duration_ms, limits};
 use proffer_types::Role;
 use proffer_types::settings::parse_secret;
 use serde::{Deserialize, Serialize};
@@ -61,6 +61,10 @@ pub(crate) struct Exposed {
     pub(crate) hosts: Vec<String>,
     pub(crate) paths: Vec<String>,
     pub(crate) port: Option<u16>,
+    /// A further listener, with any number.
+    pub(crate) published: Option<FixedPort>,
+    /// It gets the TLS connections for the host names of its service.
+    pub(crate) passthrough: bool,
     /// The secret with the certificate for its host names.
     pub(crate) certificate: Option<(Role, String)>,
     pub(crate) behaviour: Behaviour,
@@ -109,7 +113,10 @@ pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
         }
     }
     let (mut is_selected, mut rules) = (false, 0);
-    for (index, port) in ports.iter().enumerate().filter(|(_, port)| port.protocol.tcp()) {
+    let published = std::collections::BTreeMap::from_iter(spec.published());
+    for (index, port) in
+        ports.iter().enumerate().filter(|(index, port)| port.protocol.tcp() || published.contains_key(index))
+    {
         let groups = labels.get(&format!("{PREFIX}{index}_GROUP")).or_else(|| labels.get("HAPROXY_GROUP"));
         if !groups.is_some_and(|groups| words(groups).any(|group| group == GROUP || group == "*")) {
             if let Some(group) = groups.and_then(|groups| words(groups).find(|group| is_misspelled(group))) {
@@ -119,7 +126,7 @@ pub(crate) fn read(spec: &Spec) -> (Vec<Exposed>, Vec<Warning>) {
             continue;
         }
         is_selected = true;
-        match read_port(spec, index, port.service_port, &mut warnings) {
+        match read_port(spec, index, port, published.get(&index).copied(), &mut warnings) {
             Ok(None) => {}
             Ok(Some(exposed)) => {
                 rules += exposed.hosts.len() * exposed.paths.len().max(1);
@@ -152,12 +159,13 @@ pub(crate) fn exposed(spec: &Spec) -> Vec<Exposed> {
 fn read_port(
     spec: &Spec,
     index: usize,
-    service_port: u16,
+    own: &proffer_marathon::Port<'_>,
+    published: Option<FixedPort>,
     warnings: &mut Vec<Warning>,
 ) -> Result<Option<Exposed>, Warning> {
     let label = |name: &str| format!("{PREFIX}{index}_{name}");
-    let mut exposed = Exposed { index, ..Exposed::default() };
-    let (mut mode, mut port) = (None, service_port);
+    let mut exposed = Exposed { index, published, ..Exposed::default() };
+    let (mut mode, mut port) = (None, own.service_port);
     for (key, value) in spec.labels().iter() {
         let Some((_, name)) = indexed(key).filter(|(of, _)| *of == index) else { continue };
         let wrong = |message: &str| warning(key, message);
@@ -167,6 +175,14 @@ fn read_port(
             "GROUP" => {}
             "ENABLED" if flag()? => {}
             "ENABLED" => return Ok(None),
+            "PUBLISH" if published.is_none_or(|it| it.number == 0) => {
+                return Err(wrong("must be a port number"));
+            }
+            "PUBLISH" if !own.protocol.tcp() && !own.published => {
+                return Err(wrong("needs a hostPort for UDP"));
+            }
+            "PUBLISH" => {}
+            _ if !own.protocol.tcp() => return Err(wrong("is only for TCP ports")),
             "VHOST" => {
                 let message = "must be 1 to 32 host names separated by commas, such as www.example.com or *.example.com";
                 exposed.hosts = list(&word, is_host).ok_or_else(|| wrong(message))?;
@@ -201,15 +217,27 @@ fn read_port(
                 exposed.certificate =
                     Some(parse_secret(value.trim()).ok().filter(is_own).ok_or_else(|| wrong(message))?);
             }
+            "PASSTHROUGH" => exposed.passthrough = flag()?,
             "STICKY" => exposed.behaviour.sticky = flag()?,
             "REDIRECT_TO_HTTPS" => exposed.behaviour.redirect_to_https = flag()?,
             // It may be an access restriction, so the port must not be exposed without it.
             _ => return Err(wrong("is not supported: labels cannot add HAProxy configuration")),
         }
     }
+    if !own.protocol.tcp() {
+        return Ok(Some(exposed));
+    }
     let has_hosts = !exposed.hosts.is_empty();
+    let is_on = |number| published.is_some_and(|it| it.number == number);
     let behaviour = &mut exposed.behaviour;
-    behaviour.mode = mode.unwrap_or(if has_hosts { Mode::Http } else { Mode::Tcp });
+    let usual = if has_hosts || is_on(80) { Mode::Http } else { Mode::Tcp };
+    behaviour.mode = mode.unwrap_or(usual);
+    if exposed.passthrough && behaviour.mode == Mode::Http {
+        return Err(warning(&label("PASSTHROUGH"), "needs the mode tcp; put the host names on another port"));
+    }
+    if is_on(if behaviour.mode == Mode::Http { 443 } else { 80 }) {
+        return Err(warning(&label("PUBLISH"), "needs the mode http for port 80, and tcp for port 443"));
+    }
     if behaviour.mode == Mode::Tcp && (has_hosts || behaviour.sticky || behaviour.balance == Balance::Uri) {
         return Err(warning(
             &label("MODE"),
@@ -225,13 +253,13 @@ fn read_port(
         ));
     }
     exposed.port = Some(port).filter(|port| limits::EDGE_PORTS.contains(port));
-    if exposed.port.is_none() && (port != 0 || !has_hosts) {
+    if exposed.port.is_none() && (port != 0 || !(has_hosts || published.is_some())) {
         let message = format!(
             "the edge proxy cannot listen on service port {port}: set this label to a port from 10000 to 20000"
         );
         warnings.push(warning(&label("PORT"), message));
     }
-    Ok((has_hosts || exposed.port.is_some()).then_some(exposed))
+    Ok((has_hosts || exposed.port.is_some() || published.is_some()).then_some(exposed))
 }
 
 /// What the labels name, even if they are invalid, without the host names that nobody holds. It must never be routed.

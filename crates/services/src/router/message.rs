@@ -24,6 +24,9 @@ pub type Generation = (u64, u64);
 pub struct Settings {
     /// The address to listen on.
     pub bind: IpAddr,
+    /// Its agent's address.
+    #[serde(default)]
+    pub advertised: Option<IpAddr>,
     pub http_port: u16,
     pub https_port: u16,
     /// The agent's ports, as inclusive ranges. The router listens on no others.
@@ -34,6 +37,20 @@ pub struct Settings {
     /// removed. Without a list, only the protocol and the port are replaced.
     #[serde(default)]
     pub trusted_proxies: Option<Vec<(IpAddr, u8)>>,
+}
+
+impl Settings {
+    /// The agent's DNS server has port 53 on a loopback address, which rules out listening on all.
+    pub(super) fn address_for(&self, port: u16) -> IpAddr {
+        self.advertised.filter(|_| port == 53 && self.bind.is_unspecified()).unwrap_or(self.bind)
+    }
+
+    pub(super) fn check_port(&self, port: u16) -> std::io::Result<()> {
+        match self.agent_ports.iter().any(|(first, last)| (*first..=*last).contains(&port)) {
+            true => Ok(()),
+            false => Err(std::io::Error::other("it is not among the ports in the agent's --resources")),
+        }
+    }
 }
 
 /// Everything that a router serves.
@@ -153,6 +170,8 @@ pub struct Report {
     pub problem: Option<String>,
     /// The ports that it cannot listen on, and why.
     pub closed_ports: BTreeMap<u16, String>,
+    /// The same for UDP; `None` from a router that relays none.
+    pub closed_udp_ports: Option<BTreeMap<u16, String>>,
     /// The secrets whose current values HAProxy has rejected.
     pub rejected: BTreeSet<String>,
     /// How to reach it without its agent.
@@ -167,6 +186,8 @@ impl Report {
             *ids = std::mem::take(ids).into_iter().take(IDS_MAX).collect();
         }
         self.closed_ports = self.closed_ports.into_iter().take(PORTS_MAX).collect();
+        self.closed_udp_ports =
+            self.closed_udp_ports.map(|all| all.into_iter().take(PORTS_MAX / 2).collect());
         self.rejected = self.rejected.into_iter().take(REJECTED_MAX).collect();
         serde_json::to_vec(&self).expect("a report has only strings and numbers as keys")
     }

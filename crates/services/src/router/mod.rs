@@ -17,6 +17,7 @@ mod routes;
 mod supervisor;
 #[cfg(test)]
 mod tests;
+mod udp;
 
 pub use channel::Channel;
 pub use executor::run;

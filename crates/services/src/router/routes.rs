@@ -26,6 +26,15 @@ pub struct Route {
     pub certificates: BTreeMap<String, String>,
     /// The service ports.
     pub ports: BTreeSet<u16>,
+    /// A route with these has nothing else, and is not HAProxy's.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub udp_ports: BTreeSet<u16>,
+    /// The host names whose TLS connections it gets.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) tls_hosts: BTreeSet<String>,
+    /// With port 80 or 443, or with a wildcard among those: the host names that services hold, whether or not they are routed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) held_hosts: BTreeSet<String>,
     /// The instances that get traffic, by ids of hexadecimal digits.
     pub servers: BTreeMap<String, SocketAddr>,
 }
@@ -74,6 +83,7 @@ enum Entry {
     /// A host name and a path prefix.
     Path(String, String),
     Port(u16),
+    Udp(u16),
 }
 
 /// Something that only one holder can have.
@@ -106,7 +116,17 @@ impl<'a> Applicant<'a> {
         let paths = if self.exposed.paths.is_empty() { &all[..] } else { &self.exposed.paths };
         let paths = || paths.iter().map(|path| if path == "/" { String::new() } else { path.clone() });
         let of_host = |host: &String| Vec::from_iter(paths().map(|path| Entry::Path(host.clone(), path)));
-        self.exposed.hosts.iter().flat_map(of_host).chain(self.exposed.port.map(Entry::Port)).collect()
+        let published = self
+            .exposed
+            .published
+            .map(|it| if it.udp { Entry::Udp(it.number) } else { Entry::Port(it.number) });
+        self.exposed
+            .hosts
+            .iter()
+            .flat_map(of_host)
+            .chain(self.exposed.port.map(Entry::Port))
+            .chain(published)
+            .collect()
     }
 
     fn all_claims(&self) -> Vec<Claim> {
@@ -121,6 +141,9 @@ impl<'a> Applicant<'a> {
                 claim(format!("host:{host}"), self.service.spec.role(), "VHOST", host.clone()),
                 claim(format!("path:{host}{path}"), &self.owner, "VHOST", format!("{host}{path}")),
             ],
+            Entry::Udp(port) => {
+                vec![claim(format!("udp:{port}"), &self.owner, "PUBLISH", format!("port {port}/udp"))]
+            }
             Entry::Port(port) => {
                 vec![claim(format!("port:{port}"), &self.owner, "PORT", format!("port {port}"))]
             }
@@ -240,18 +263,43 @@ impl Routes {
                 .filter_map(|at| applicants[*at].exposed.certificate.as_ref())
                 .map(|(role, name)| format!("{role}/{name}"))
                 .next();
-            let route = groups.entry((first, Reverse(members.len()), members)).or_default();
+            let route = groups
+                .entry((first, Reverse(members.len()), members, matches!(entry, Entry::Udp(_))))
+                .or_default();
             _ = match entry {
                 Entry::Path(host, path) => {
                     route.foreign.extend(foreign.get(&host).into_iter().flatten().cloned());
                     route.certificates.extend(secret.map(|secret| (host.clone(), secret)));
                     route.matches.insert((host, path))
                 }
-                Entry::Port(port) => route.ports.insert(port),
+                Entry::Port(port) => {
+                    if applicants[first].exposed.passthrough {
+                        let own = applicants
+                            .iter()
+                            .filter(|it| it.configuration() == applicants[first].configuration());
+                        let whole = own.flat_map(|it| {
+                            it.exposed
+                                .hosts
+                                .iter()
+                                .filter(|host| self.claims.get(&format!("path:{host}")) == Some(&it.owner))
+                        });
+                        route.tls_hosts = whole.cloned().collect();
+                    }
+                    if matches!(port, 80 | 443) || route.tls_hosts.iter().any(|host| host.starts_with('*')) {
+                        route.held_hosts = self
+                            .claims
+                            .keys()
+                            .filter_map(|key| Some(key.strip_prefix("host:")?.to_owned()))
+                            .collect();
+                    }
+
+                    route.ports.insert(port)
+                }
+                Entry::Udp(port) => route.udp_ports.insert(port),
             };
         }
         let mut names: BTreeMap<&str, usize> = BTreeMap::new();
-        for ((first, _, members), route) in groups {
+        for ((first, _, members, _), route) in groups {
             let stem = applicants[first].name.as_str();
             let name = match *names.entry(stem).and_modify(|count| *count += 1).or_default() {
                 0 => stem.to_owned(),

@@ -45,6 +45,7 @@ pub(crate) struct Router {
     /// Sockets that the agent has opened for ports below 1024.
     inherited: BTreeMap<u16, RawFd>,
     listeners: BTreeMap<u16, TcpListener>,
+    relays: super::udp::Relays,
     pub(crate) current: Option<Process>,
     /// The configuration of `current` without servers; empty if it must be replaced.
     shape: String,
@@ -78,6 +79,7 @@ impl Router {
             settings,
             dir,
             listeners: BTreeMap::new(),
+            relays: Default::default(),
             current: None,
             shape: String::new(),
             retired: VecDeque::new(),
@@ -103,6 +105,9 @@ impl Router {
             self.settings.trusted_proxies.clone_from(&options.trusted_proxies);
             self.options = Some(options.clone());
         }
+        let closed_udp_ports = Some(self.relays.update(&self.settings, &table.routes));
+        let routes = table.routes.iter().filter(|route| route.udp_ports.is_empty()).cloned().collect();
+        let table = &Table { generation: table.generation, routes, options: table.options.clone() };
         let mut closed_ports = self.listen(table);
         self.note_joining(table);
         let table = &self.admit(table).await;
@@ -134,6 +139,7 @@ impl Router {
             truncated: false,
             problem,
             closed_ports,
+            closed_udp_ports,
             rejected: self.certificates.rejected(),
             channel: Some(self.channel.clone()),
         }
@@ -213,7 +219,7 @@ impl Router {
 
     /// Opens and closes listening sockets. Returns the ports that cannot be opened.
     fn listen(&mut self, table: &Table) -> BTreeMap<u16, String> {
-        let Settings { bind, http_port, https_port, agent_ports, .. } = &self.settings;
+        let Settings { http_port, https_port, .. } = &self.settings;
         let service_ports: BTreeSet<u16> =
             table.routes.iter().flat_map(|route| &route.ports).copied().collect();
         let wanted: BTreeSet<u16> = service_ports.iter().chain([http_port, https_port]).copied().collect();
@@ -223,12 +229,9 @@ impl Router {
             if self.listeners.contains_key(&port) || self.inherited.contains_key(&port) {
                 continue;
             }
-            if !agent_ports.iter().any(|(first, last)| (*first..=*last).contains(&port)) {
-                closed.insert(port, "it is not among the ports in the agent's --resources".to_owned());
-                continue;
-            }
             let open = || {
-                let listener = TcpListener::bind((*bind, port))?;
+                self.settings.check_port(port)?;
+                let listener = TcpListener::bind((self.settings.address_for(port), port))?;
                 rustix::net::listen(&listener, BACKLOG)?;
                 fcntl_setfd(&listener, FdFlags::empty())?;
                 Ok::<_, io::Error>(listener)

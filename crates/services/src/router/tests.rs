@@ -292,6 +292,7 @@ async fn haproxy_routes_drains_and_is_restarted() {
     std::fs::write(&certificate, "not a certificate").unwrap();
     let (agent_ports, certificate) = (vec![(19_000, 19_999)], Some(certificate));
     let settings = Settings {
+        advertised: None,
         bind: at(0).ip(),
         http_port: 19_080,
         https_port: 19_443,
@@ -398,6 +399,7 @@ async fn forwarded_headers_are_kept_only_from_trusted_proxies() {
     for (http_port, (trusted_proxies, keeps_address, keeps_protocol)) in (18_080..).zip(cases) {
         let (dir, agent_ports) = (tempfile::tempdir().unwrap(), vec![(http_port, http_port)]);
         let settings = Settings {
+            advertised: None,
             bind: at(0).ip(),
             http_port,
             https_port: 443,
@@ -455,6 +457,7 @@ async fn certificates_follow_the_host_names_and_a_bad_one_changes_nothing() {
     }
     let (dir, ip) = (tempfile::tempdir().unwrap(), at(0).ip());
     let settings = Settings {
+        advertised: None,
         bind: ip,
         http_port: 17_080,
         https_port: 17_443,
@@ -564,6 +567,7 @@ fn web_router(test: &str, base: u16) -> Option<(tempfile::TempDir, Router, Vec<R
         return None;
     }
     let settings = Settings {
+        advertised: None,
         bind: at(0).ip(),
         http_port: base + 80,
         https_port: base + 43,

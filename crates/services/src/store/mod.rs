@@ -8,6 +8,7 @@
 //! | `state/…`, `history/…` | the [`record`]s of [`services`] |
 //! | `package:NAME` | those of [`packages`] |
 //! | `job/ID/PART`, `jobs` | those of [`jobs`], and their generation |
+//! | `project/GROUP`, `rollout/GROUP` | those of [`projects`] |
 //! | `edge:CLAIM`, `suspended:NAME`, `teardown` | plain values of the edge proxy and of a [teardown](crate::teardown) |
 
 mod budget;
@@ -15,6 +16,7 @@ pub(crate) mod format;
 pub(crate) mod jobs;
 mod journal;
 pub(crate) mod packages;
+pub(crate) mod projects;
 mod record;
 pub(crate) mod services;
 #[cfg(test)]

@@ -38,6 +38,11 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
             task.container.persistent.push(mount);
         } else if let Some(host) = &volume.host_path {
             let (path, source) = (volume.container_path.clone(), VolumeSource::Host(host.clone()));
+            if app.labels.settings().created_dirs.contains(&path) {
+                task.options
+                    .mounts
+                    .insert(path.clone(), MountOptions { mode: Some(0o755), ..MountOptions::default() });
+            }
             task.container.volumes.push(Volume { path, source, writable: volume.mode == Some(Mode::Rw) });
         }
     }

@@ -20,7 +20,7 @@ use proffer_types::container::{
 };
 use proffer_types::discovery::{self, NamedPort, Vip};
 use proffer_types::network::{self, Membership};
-use proffer_types::record::{Rights, TaskSpec};
+use proffer_types::record::{LoopbackPort, NetworkOptions, Rights, TaskSpec};
 use proffer_types::volume::{Mount, VolumeName};
 use proffer_types::{Action, Caller, Denied, Object, Quantities, Ranges, Role, features, names};
 use proffer_wire::from_proto::check_spec;
@@ -180,6 +180,7 @@ fn instance(
         number,
         bridge,
         membership: membership(spec)?,
+        network: network_options(spec),
         contained,
         ports: bound.collect(),
     };
@@ -190,6 +191,26 @@ fn instance(
         }
         Spec::Pod(pod) => pod::tasks(&context, pod),
     }
+}
+
+fn network_options(spec: &Spec) -> Option<Box<NetworkOptions>> {
+    let settings = spec.settings();
+    let docker =
+        spec.as_app().and_then(|app| app.docker()).map(|docker| docker.options()).unwrap_or_default();
+    let ports = settings.loopback_ports.iter().map(|&(port, container)| LoopbackPort {
+        host: port.number,
+        container,
+        udp: port.udp,
+    });
+    let options = NetworkOptions {
+        segments: settings.segments.iter().cloned().collect(),
+        internal: settings.internal,
+        loopback_ports: ports.collect(),
+        dns_servers: docker.dns_servers,
+        dns_search: docker.dns_search,
+        dns_options: docker.dns_options,
+    };
+    (options != NetworkOptions::default()).then(|| Box::new(options))
 }
 
 /// How traffic reaches and leaves the service's tasks.
@@ -255,6 +276,7 @@ struct Context<'a> {
     number: u16,
     bridge: bool,
     membership: Option<Membership>,
+    network: Option<Box<NetworkOptions>>,
     /// Whether the agent's isolation mounts the sandbox at [`SANDBOX`].
     contained: bool,
     ports: Vec<Bound<'a>>,
@@ -291,6 +313,7 @@ impl Context<'_> {
         )
         .with_ports(held)
         .into();
+        task.options.network.clone_from(&self.network);
         task.discovery.names = discovery::names_of_path(self.id.as_str());
         if self.bridge {
             task.container.network = Network::Bridge;

@@ -43,7 +43,7 @@ impl Context<'_> {
         self.input.images.get(service.value["image"].as_str()?)
     }
 
-    fn deployed(&self, id: &PathId) -> Option<App> {
+    pub(crate) fn deployed(&self, id: &PathId) -> Option<App> {
         Some(parse_app(self.input.survey.deployed.get(id)?, &PathId::root()).ok()?.0)
     }
 
@@ -86,7 +86,11 @@ impl Context<'_> {
         let is_exposed = |path: &&String| match old.volumes().iter().find(|it| it.container_path == **path) {
             Some(volume) => volume.host_path.as_ref().is_some_and(|it| !it.starts_with('/')),
             None => {
-                of_image.contains(path) && old.labels.settings().mounts.iter().all(|it| it.path != **path)
+                let mounts = old.labels.settings().mounts.iter().map(|it| &it.path);
+                let mut outer = mounts.chain(
+                    old.volumes().iter().filter(|it| it.persistent.is_some()).map(|it| &it.container_path),
+                );
+                of_image.contains(path) && !outer.any(|it| Path::new(path).starts_with(it))
             }
         };
         let path = new
@@ -101,7 +105,7 @@ impl Context<'_> {
             ));
             return None;
         }
-        service.warn(format!("keeps its deployed mounts, secrets and checks: its container holds {path} without a volume, and any restart loses those files. Save them with `proffer service exec`, and then add the project with --start-empty"));
+        service.warn(format!("keeps its deployed ports, mounts, secrets and checks: its container holds {path} without a volume, and any restart loses those files. Save them with `proffer service exec`, and then add the project with --start-empty"));
         let mut kept = self.input.survey.deployed[id].clone();
         (kept["instances"], kept["dependencies"]) = (app["instances"].clone(), app["dependencies"].clone());
         Some(kept)
@@ -114,7 +118,11 @@ fn essence(app: &App, new: &App) -> Value {
         |path: &str| new.labels.settings().mounts.iter().any(|it| Path::new(path).starts_with(&it.path));
     let own = app.labels.iter().filter(|(key, _)| match key.strip_prefix(labels::FILE) {
         Some(path) => !is_uploaded(path),
-        None => !key.starts_with("PROFFER_") || *key == labels::ALIASES,
+        None if key.ends_with("_PUBLISH") => false,
+        None => {
+            !key.starts_with("PROFFER_")
+                || [labels::ALIASES, labels::SEGMENTS, labels::INTERNAL].contains(&key.as_str())
+        }
     });
     let (ports, stated) = (app.ports(), new.ports());
     let ports = ports.iter().enumerate().map(|(at, it)| {

@@ -31,7 +31,7 @@ pub(crate) const SERVICE: Keys = Keys {
             ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
             depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
             stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends security_opt \
-            read_only extra_hosts sysctls platform",
+            read_only extra_hosts sysctls platform dns dns_opt dns_search",
     ignored: &[
         ("logging", "the agent keeps the output for `proffer service logs`"),
         ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
@@ -44,7 +44,7 @@ pub(crate) const SERVICE: Keys = Keys {
         ("runtime", "remove it; for NVIDIA's runtime, write `gpus: 1`"),
         ("isolation", "remove it, and use a Linux image for the agents' CPU architecture"),
         ("external_links", "use a name that DNS resolves, or a network alias"),
-        ("dns dns_opt dns_search domainname", "remove it: tasks use their agent's DNS settings"),
+        ("domainname", "put the whole name into hostname"),
         ("label_file", "list the labels under labels"),
         (
             "post_start pre_start pre_stop",
@@ -120,10 +120,9 @@ pub(crate) const ATTACHMENT: Keys = Keys {
 };
 
 pub(crate) const NETWORK: Keys = Keys {
-    known: "name driver attachable enable_ipv4",
+    known: "name driver attachable enable_ipv4 internal",
     ignored: &[("labels", "networks have no labels")],
     refused: &[
-        ("internal", "remove it if the services may connect to other hosts"),
         ("external", "remove it, or name the network in each service's x-proffer.networks"),
         ("ipam", "remove it: the subnet comes from the cluster's pool"),
         ("driver_opts enable_ipv6", REMOVE),

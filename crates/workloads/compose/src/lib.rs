@@ -13,6 +13,7 @@ mod merge;
 mod network;
 mod order;
 mod placement;
+mod ports;
 mod project;
 mod resources;
 mod service;
@@ -31,6 +32,7 @@ use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
 pub use placement::{Placement, Site, Unplaced};
+pub use proffer_marathon::project::Step;
 pub use project::{listed_files, translate};
 
 /// The largest Compose file or file of variables.
@@ -98,13 +100,18 @@ pub struct Input {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Project {
     pub group: PathId,
+    /// Its name before `_` and `.` were replaced.
+    pub spelling: String,
     /// The network that its services join, unless all have a `network_mode`.
     pub network: Option<String>,
     /// The values to upload, by their names in the project's role.
     pub secrets: BTreeMap<String, SecretValue>,
     /// Each must be complete before the next starts. The last one deploys.
     pub steps: Vec<Step>,
-    pub ports: Vec<Published>,
+    /// The apps whose health checks no job waits for.
+    pub only_started: BTreeSet<PathId>,
+    /// The indexes of the steps whose jobs may fail.
+    pub optional: BTreeSet<usize>,
     /// The volumes that are created if they do not exist, by their names in the project's role.
     pub volumes: BTreeMap<String, Volume>,
     /// New entries of [`Survey::adopted`].
@@ -138,24 +145,6 @@ impl std::fmt::Debug for SecretValue {
     }
 }
 
-/// A part of a project's deployment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
-    /// Apps in Marathon's JSON.
-    Deploy(Vec<Value>),
-    /// A job in Metronome's JSON, which must succeed.
-    Run(Value),
-}
-
-/// A port on the edge proxy.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Published {
-    pub service: PathId,
-    /// Its index among the app's port mappings.
-    pub index: usize,
-    pub container_port: u16,
-}
-
 /// Why a project cannot be deployed: at least one problem. Each message ends with a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusals(pub Vec<Problem>);
@@ -177,6 +166,15 @@ impl Project {
 
     pub fn jobs(&self) -> impl Iterator<Item = &Value> {
         self.steps.iter().filter_map(|step| if let Step::Run(job) = step { Some(job) } else { None })
+    }
+
+    /// The index of the first step with such an app or job.
+    pub fn step_of(&self, is_wanted: impl Fn(&Value) -> bool) -> Option<usize> {
+        let has = |step: &Step| match step {
+            Step::Deploy(apps) => apps.iter().any(&is_wanted),
+            Step::Run(job) => is_wanted(job),
+        };
+        self.steps.iter().position(has)
     }
 
     /// The group with all its apps.

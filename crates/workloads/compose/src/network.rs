@@ -1,19 +1,17 @@
-//! `networks`, `network_mode` and `ports`.
+//! `networks` and `network_mode`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
-use std::ops::RangeInclusive;
 
-use proffer_marathon::limits::{EDGE_PORTS, PORTS, SERVICE_PORTS};
+use proffer_marathon::labels;
+use proffer_types::record::DEFAULT_SEGMENT;
 
-use crate::field::{Field, quote, short};
+use crate::field::{Field, quote};
 use crate::keys;
 use crate::order::{Services, links};
 use crate::project::Context;
 
 const ALIASES_MAX: usize = 15;
 const RESERVED_NAMES: [&str; 4] = ["host", "bridge", "none", "mesos-bridge"];
-const PORT_FORM: &str = "[ADDRESS:]PUBLISHED:PORT, as in 8080:80";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
@@ -35,8 +33,8 @@ pub(crate) fn mode(service: &Field<'_>) -> Mode {
     if text == "host" { Mode::Host } else { Mode::Bridge }
 }
 
-/// The name of the project's network, if a service joins it. Refuses several: merging them would remove their isolation.
-pub(crate) fn of_project(context: &Context<'_>, services: &Services<'_>) -> Option<String> {
+/// The name of the project's network, if a service joins it. The networks of the file become its segments.
+pub(crate) fn of_project(context: &mut Context<'_>, services: &Services<'_>) -> Option<String> {
     let declared = context.root.get("networks");
     let mut used = BTreeSet::new();
     for service in services.values().filter(|service| mode(service) == Mode::Project) {
@@ -57,19 +55,60 @@ pub(crate) fn of_project(context: &Context<'_>, services: &Services<'_>) -> Opti
             driver.refuse("is not supported", "remove it: the project's network is an overlay");
         }
     }
-    if used.len() > 1 {
-        let names = short(&Vec::from_iter(used.iter().copied()).join(", "));
-        declared.refuse(
-            format!("a project has one network, and the services use {}: {names}", used.len()),
-            "remove the networks keys if all services may reach each other, or split the project",
-        );
-    }
+    context.has_segments = used.len() > 1;
     let name = &context.short_name;
     if !used.is_empty() && (RESERVED_NAMES.contains(&name.as_str()) || name.len() > 63) {
         let cause = format!("{} cannot be the name of a network", quote(name));
         context.root.get("name").refuse(cause, "choose another with --project");
     }
     (!used.is_empty()).then(|| name.clone())
+}
+
+fn joined<'a>(service: &Field<'a>) -> BTreeSet<&'a str> {
+    let names = BTreeSet::from_iter(service.get("networks").entries().into_iter().map(|(name, _)| name));
+    if names.is_empty() { [DEFAULT_SEGMENT].into() } else { names }
+}
+
+/// An alias holds in all networks of its service. Refuses one that would thereby take another service's clients.
+fn check_scopes(services: &Services<'_>, names: &BTreeMap<String, BTreeSet<String>>) {
+    for (name, service) in services {
+        let mut scopes: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
+        for (network, attachment) in service.get("networks").entries() {
+            for alias in attachment.get("aliases").items().iter().filter_map(Field::text) {
+                scopes.entry(alias.to_lowercase()).or_default().insert(network);
+            }
+        }
+        for (alias, scope) in scopes.into_iter().take(ALIASES_MAX) {
+            let outside = &joined(service) - &scope;
+            let has_alias =
+                |other: &str| other != *name && names.get(other).is_some_and(|all| all.contains(&alias));
+            if let Some((other, _)) =
+                services.iter().find(|(other, it)| has_alias(other) && !joined(it).is_disjoint(&outside))
+            {
+                service.get("networks").refuse(
+                    format!(
+                        "the alias {} would hold in all these networks, and {} has it too",
+                        quote(&alias),
+                        quote(other)
+                    ),
+                    "use another alias, or list it for each network",
+                );
+            }
+        }
+    }
+}
+
+/// The labels that keep a service to its networks.
+pub(crate) fn isolation(context: &Context<'_>, service: &Field<'_>) -> Vec<(String, String)> {
+    if mode(service) != Mode::Project {
+        return Vec::new();
+    }
+    let joined = Vec::from_iter(joined(service));
+    let is_internal =
+        joined.iter().all(|name| context.root.get("networks").get(name).get("internal").flag() == Some(true));
+    let segments = (context.has_segments && joined != [DEFAULT_SEGMENT])
+        .then(|| (labels::SEGMENTS.into(), joined.join(",")));
+    segments.into_iter().chain(is_internal.then(|| (labels::INTERNAL.into(), "true".into()))).collect()
 }
 
 /// The names of each service in the project's network.
@@ -101,115 +140,6 @@ pub(crate) fn aliases(services: &Services<'_>) -> BTreeMap<String, BTreeSet<Stri
             add(&field, &target, &alias);
         }
     }
+    check_scopes(services, &all);
     all
-}
-
-/// An entry of `ports`.
-struct Entry {
-    address: String,
-    published: Option<RangeInclusive<u16>>,
-    target: RangeInclusive<u16>,
-    protocol: String,
-}
-
-fn range(text: &str) -> Option<RangeInclusive<u16>> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
-}
-
-impl Entry {
-    fn new(address: &str, published: &str, target: &str, protocol: &str) -> Option<Self> {
-        let published = if matches!(published, "" | "0") { None } else { Some(range(published)?) };
-        let target = range(target).filter(|target| *target.start() > 0)?;
-        let is_even = target.len() == 1 || published.as_ref().is_none_or(|it| it.len() == target.len());
-        let address = address.trim_matches(['[', ']']).into();
-        is_even.then(|| Self { address, published, target, protocol: protocol.to_lowercase() })
-    }
-
-    fn read(field: &Field<'_>) -> Option<Self> {
-        if !field.value.is_object() {
-            field.required(PORT_FORM)?;
-            return field.parse(PORT_FORM, |text| {
-                let (text, protocol) = text.split_once('/').unwrap_or((text, ""));
-                let mut parts = text.rsplitn(3, ':');
-                let [target, published, address] = [(); 3].map(|()| parts.next().unwrap_or_default());
-                Self::new(address, published, target, protocol)
-            });
-        }
-        keys::PORT.check(field);
-        let [address, published, target, protocol] = ["host_ip", "published", "target", "protocol"]
-            .map(|key| field.get(key).text().unwrap_or_default());
-        let entry = Self::new(&address, &published, &target, &protocol);
-        if entry.is_none() {
-            field.refuse("is not valid", "give target and published numbers from 1 to 65535");
-        }
-        entry
-    }
-
-    /// Whether it is meant for other hosts, and the edge proxy can serve it.
-    fn is_public(&self, field: &Field<'_>) -> bool {
-        match self.address.parse::<IpAddr>().map(|address| address.to_canonical()) {
-            Ok(address) if address.is_loopback() => {
-                field.warn(
-                    "is on a loopback address, so it is not published; the project's services still reach it",
-                );
-            }
-            address if !self.address.is_empty() && !address.as_ref().is_ok_and(IpAddr::is_unspecified) => {
-                field.refuse(
-                    format!("cannot be limited to the address {}", quote(&self.address)),
-                    "remove the address to publish the port on every public agent",
-                )
-            }
-            _ if !matches!(self.protocol.as_str(), "" | "tcp") => field.refuse(
-                "only TCP ports can be published",
-                "remove the port, which the project's services still reach, or use network_mode: host",
-            ),
-            _ => return true,
-        }
-        false
-    }
-}
-
-/// Each published port in the container, with its number on the edge proxy or 0 for any.
-pub(crate) fn ports(context: &mut Context<'_>, service: &Field<'_>) -> Vec<(u16, u16)> {
-    let (mut ports, mut seen) = (Vec::new(), BTreeSet::new());
-    for field in service.get("ports").items() {
-        let Some(entry) = Entry::read(&field).filter(|entry| entry.is_public(&field)) else { continue };
-        // Of a range for one port, Docker takes any.
-        let published = entry.published.into_iter().flatten().chain(std::iter::repeat(0));
-        for (target, number) in entry.target.zip(published).filter(|pair| seen.insert(*pair)) {
-            if ports.len() == PORTS {
-                field.refuse(
-                    format!("a service can publish {PORTS} ports"),
-                    "publish fewer, or use network_mode: host",
-                );
-                return ports;
-            }
-            ports.push((target, on_edge(context, &field, number)));
-        }
-    }
-    ports
-}
-
-fn on_edge(context: &mut Context<'_>, field: &Field<'_>, number: u16) -> u16 {
-    if number == 0 {
-        return 0;
-    }
-    if let Some(other) = context.port_users.insert(number, field.path.clone()) {
-        field.refuse(format!("port {number} is also published by {other}"), "choose another number");
-    }
-    let (first, last) = SERVICE_PORTS.into_inner();
-    if !EDGE_PORTS.contains(&number) {
-        field.warn(format!(
-            "the edge proxy cannot give port {number} to one service, so it gets a free one from {first} to {last}; \
-             for HTTP on port 80 and 443, add the label HAPROXY_0_VHOST with a host name"
-        ));
-        return 0;
-    }
-    if !SERVICE_PORTS.contains(&number) {
-        field.warn(format!(
-            "is served only by public agents that have the port in their --resources; by default they have {first} to {last}"
-        ));
-    }
-    number
 }

@@ -16,6 +16,10 @@ pub(crate) struct Graph<'a> {
     pub(crate) awaits_health: BTreeSet<(&'a str, &'a str)>,
     /// The services whose completion another one waits for.
     pub(crate) jobs: BTreeSet<&'a str>,
+    /// Those whose success another one requires.
+    pub(crate) required: BTreeSet<&'a str>,
+    /// The services, each with a dependency whose update restarts it.
+    pub(crate) follows: BTreeSet<(&'a str, &'a str)>,
 }
 
 /// A step of [`crate::Project::steps`], by name.
@@ -57,6 +61,7 @@ impl<'a> Graph<'a> {
                 let is_required = field.get("required").flag() != Some(false);
                 let Some((_, other)) = find(&field, target, is_required) else { continue };
                 needs.insert(target);
+                graph.follows.extend((field.get("restart").flag() == Some(true)).then_some((name, target)));
                 let condition = field.get("condition");
                 match condition.text().as_deref() {
                     None | Some("service_started") => {}
@@ -65,7 +70,10 @@ impl<'a> Graph<'a> {
                     }
                     Some("service_healthy") => condition
                         .warn(format!("waits only until {} runs: it has no healthcheck", short(target))),
-                    Some("service_completed_successfully") => drop(graph.jobs.insert(target)),
+                    Some("service_completed_successfully") => {
+                        graph.jobs.insert(target);
+                        graph.required.extend(is_required.then_some(target));
+                    }
                     Some(other) => condition.refuse(
                         format!("{} is not valid", quote(other)),
                         "write service_started, service_healthy or service_completed_successfully",

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use proffer_marathon::PathId;
+use proffer_types::canonical::digest;
+use proffer_types::text::hex;
 use serde_json::Value;
 
 use crate::command::has_health_check;
@@ -31,7 +33,9 @@ pub(crate) struct Context<'a> {
     pub(crate) private: BTreeSet<PathBuf>,
     pub(crate) sources: Sources,
     /// The path of the field that has each published port.
-    pub(crate) port_users: BTreeMap<u16, String>,
+    pub(crate) port_users: BTreeMap<proffer_marathon::FixedPort, String>,
+    /// Whether the services use several networks.
+    pub(crate) has_segments: bool,
     pub(crate) project: Project,
 }
 
@@ -123,7 +127,8 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
         input,
         sources: Sources::default(),
         port_users: BTreeMap::new(),
-        project: Project { group, ..Project::default() },
+        has_segments: false,
+        project: Project { group, spelling: name.trim_matches('/').to_lowercase(), ..Project::default() },
     };
     context.private = private_files(&merged).map(|path| context.path(path)).chain(loader.env_files).collect();
     let profiles = match variables.get("COMPOSE_PROFILES") {
@@ -228,6 +233,10 @@ fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
     let aliases = network::aliases(services);
     context.sources = Sources::of(context, services, &ids);
     context.project.network = network::of_project(context, services);
+    let is_awaited = |name: &str| graph.jobs.iter().any(|job| graph.awaits_health.contains(&(job, name)));
+    let only_started =
+        services.iter().filter(|(name, service)| has_health_check(service) && !is_awaited(name));
+    context.project.only_started = only_started.map(|(name, _)| ids[name].clone()).collect();
     let service = |name: &str| {
         let (id, apps) = (&ids[name], graph.needs[name].difference(&graph.jobs));
         let aliases = aliases.get(name).into_iter().flatten().map(String::as_str);
@@ -242,11 +251,36 @@ fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
             dependencies: apps.map(|name| &ids[name]).collect(),
         }
     };
+    let mut digests = BTreeMap::new();
     for stage in graph.stages(&all) {
         let step = match stage {
-            Stage::Apps(names) => Step::Deploy(names.iter().map(|name| service(name).app(context)).collect()),
-            Stage::Job(name) => Step::Run(service(name).job(context)),
+            Stage::Apps(names) => {
+                let app = |name| {
+                    let followed = graph.follows.range((name, "")..).take_while(|(own, _)| *own == name);
+                    let mut app = service(name)
+                        .app(context, &Vec::from_iter(followed.filter_map(|(_, other)| digests.get(other))));
+                    // Scaling is no update.
+                    let instances = app["instances"].take();
+                    digests.insert(name, hex(&digest(&app.to_string())));
+                    app["instances"] = instances;
+                    app
+                };
+                Step::Deploy(names.into_iter().map(app).collect())
+            }
+            Stage::Job(name) => {
+                context
+                    .project
+                    .optional
+                    .extend((!graph.required.contains(name)).then_some(context.project.steps.len()));
+                Step::Run(service(name).job(context))
+            }
         };
         context.project.steps.push(step);
+    }
+    if context.project.apps().any(|app| app["labels"].get(proffer_marathon::labels::LOOPBACK_PORTS).is_some())
+    {
+        for service in services.values().filter(|it| network::mode(it) == network::Mode::Host) {
+            service.get("network_mode").warn("does not reach the project's loopback ports; remove it, publish the service's ports, and use the other services' names");
+        }
     }
 }

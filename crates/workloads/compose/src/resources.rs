@@ -156,6 +156,14 @@ impl Parameters {
         if service.get("read_only").flag() == Some(true) {
             parameters.add(&service.get("read_only"), "read-only", "true".into());
         }
+        for (key, flag) in [("dns", "dns"), ("dns_search", "dns-search"), ("dns_opt", "dns-option")] {
+            for item in service.get(key).items() {
+                // Docker's own server is the default.
+                if let Some(text) = item.text().filter(|text| !matches!(text.as_str(), "" | "127.0.0.11")) {
+                    parameters.add(&item, flag, text);
+                }
+            }
+        }
         for host in service.get("extra_hosts").items() {
             parameters.add(&host, "add-host", host.text().unwrap_or_default());
         }

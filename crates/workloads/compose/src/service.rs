@@ -15,7 +15,7 @@ use crate::project::Context;
 use crate::resources::{self, Parameters};
 use crate::storage::{Storage, is_stateless};
 use crate::variables::Values;
-use crate::{Entry, Published, Source, command, dotenv, job_id, keys, swarm};
+use crate::{Entry, Source, command, dotenv, job_id, keys, ports, swarm};
 
 const STOP_SECONDS: u64 = 10;
 /// Docker's default, which the daemon applies to projects.
@@ -43,11 +43,15 @@ struct Task {
 }
 
 impl Service<'_> {
-    pub(crate) fn app(&self, context: &mut Context<'_>) -> Value {
+    /// It is restarted when one of the digests in `followed` changes.
+    pub(crate) fn app(&self, context: &mut Context<'_>, followed: &[&String]) -> Value {
         let (field, instances) = (self.field, self.instances());
         let Task { fields: mut app, docker, volumes, mut labels } = self.task(context, false);
         if instances.is_none() {
             labels.insert(labels::PER_AGENT.into(), "true".into());
+        }
+        if !followed.is_empty() {
+            labels.insert(labels::CONTENT.into(), hex(&digest(&(labels.get(labels::CONTENT), followed))));
         }
         if !self.after_start.is_empty() {
             labels.insert(labels::AFTER_START.into(), self.after_start.join(","));
@@ -69,19 +73,15 @@ impl Service<'_> {
         if is_on_host && field.get("ports").is_set() {
             field.get("ports").warn("is ignored: with network_mode: host, the service listens on its agent");
         }
-        let ports = if is_on_host { Vec::new() } else { network::ports(context, field) };
-        if !ports.is_empty() {
-            labels.entry("HAPROXY_GROUP".into()).or_insert_with(|| "external".into());
+        let is_internal = labels.get(labels::INTERNAL).is_some_and(|it| it == "true");
+        if is_internal && field.get("ports").is_set() {
+            field.get("ports").warn("is ignored, as in Docker: all networks of the service are internal");
         }
-        let published = ports.iter().enumerate().map(|(index, &(container_port, _))| Published {
-            service: self.id.clone(),
-            index,
-            container_port,
-        });
-        context.project.ports.extend(published);
-        let mappings = ports
-            .iter()
-            .map(|(inside, edge)| json!({"containerPort": inside, "hostPort": 0, "servicePort": edge}));
+        let mappings = if is_on_host || is_internal {
+            Vec::new()
+        } else {
+            ports::mappings(context, field, self.id, &mut labels)
+        };
         let deploy = field.get("deploy");
         let constraints = swarm::constraints(&deploy, false);
         let strategy = swarm::update(&deploy, instances.unwrap_or(1), &mut labels);
@@ -105,7 +105,7 @@ impl Service<'_> {
             "dependencies": self.dependencies, "healthChecks": Vec::from_iter(command::health_check(field)),
             "container": {
                 "type": kind, "docker": docker, "volumes": volumes,
-                "portMappings": (!is_on_host).then(|| Value::from_iter(mappings)),
+                "portMappings": (!is_on_host).then_some(mappings),
             },
             "constraints": Some(constraints).filter(|it| !it.is_empty()), "upgradeStrategy": strategy.filter(|_| !is_fixed),
             "portDefinitions": is_on_host.then(|| json!([])),
@@ -229,12 +229,12 @@ impl Service<'_> {
         if field.get("links").is_set() {
             field
                 .get("links")
-                .warn("only sets the order and the aliases: all services of a project reach each other");
+                .warn("only sets the order and the aliases: all services of a network reach each other");
         }
         let mut parameters = Parameters::of(field);
         context.warn_of_limits(field);
         let keeps_anonymous = !is_job && !is_stateless(field);
-        let Storage { volumes, files, copied_dirs, secrets, mounts, content, .. } =
+        let Storage { volumes, files, copied_dirs, mut created_dirs, secrets, mounts, content, .. } =
             Storage::of(context, field, self.id, keeps_anonymous, &mut parameters);
         let mut args = command::arguments(&field.get("command")).unwrap_or_default();
         if let Some(entrypoint) = command::arguments(&field.get("entrypoint")) {
@@ -260,6 +260,16 @@ impl Service<'_> {
             given.into_iter().flatten().map(|(key, value)| (key.into(), value.text().unwrap_or_default()));
         let mut labels = BTreeMap::from([(labels::PLAIN_ENV.to_owned(), "true".to_owned())]);
         labels.extend(given.chain(files.into_iter().map(|(path, text)| (labels::file(&path), text))));
+        // A directory from release 0.4 has data, and the service must not start without it on another agent.
+        if let Some(old) = context.deployed(self.id) {
+            created_dirs.retain(|path| {
+                old.labels.settings().created_dirs.contains(path)
+                    || old.volumes().iter().all(|it| it.container_path != *path || it.host_path.is_none())
+            });
+        }
+        if !created_dirs.is_empty() {
+            labels.insert(labels::CREATED_DIRS.into(), json!(created_dirs).to_string());
+        }
         if !copied_dirs.is_empty() {
             labels.insert(labels::COPIED_DIRS.into(), json!(copied_dirs).to_string());
         }
@@ -267,6 +277,7 @@ impl Service<'_> {
         if !content.is_empty() {
             labels.insert(labels::CONTENT.into(), hex(&digest(&content)));
         }
+        labels.extend(network::isolation(context, field));
         labels.insert(labels::PROJECT.into(), context.project.name().into());
         let mut docker = image(field);
         docker["parameters"] = json!(parameters.0);

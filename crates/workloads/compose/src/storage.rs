@@ -31,6 +31,8 @@ pub(crate) struct Storage {
     pub(crate) files: BTreeMap<String, String>,
     /// The paths in the container of the directories that were copied.
     pub(crate) copied_dirs: Vec<String>,
+    /// Those of the host directories that are created if they are missing.
+    pub(crate) created_dirs: Vec<String>,
     /// The definition's `secrets`.
     pub(crate) secrets: BTreeMap<String, Value>,
     /// The project's volumes, by path in the container.
@@ -207,7 +209,24 @@ impl Storage {
         let is_kept = |path: &String| {
             mounts.values().any(|it| !it.is_read_only && Path::new(path).starts_with(&it.target))
         };
-        implied.retain(|path| !is_kept(path));
+        // And dropping one that exists would hide what is in it.
+        let exists = |path: &str| {
+            let persistent = &proffer_marathon::Persistent {
+                profile_name: Some(proffer_marathon::Claim::ANONYMOUS.into()),
+                ..Default::default()
+            };
+            match context.deployed(id) {
+                Some(old) => {
+                    old.volumes().iter().any(|it| it.container_path == path && it.persistent.is_some())
+                }
+                None => context
+                    .input
+                    .survey
+                    .volumes
+                    .contains(&proffer_marathon::Claim { path, persistent }.name(id, 0)),
+            }
+        };
+        implied.retain(|path| !is_kept(path) || exists(path));
         for target in implied {
             let field = service.get("image");
             mounts.entry(target.clone()).or_insert(Mount {
@@ -284,7 +303,9 @@ impl Storage {
         } else if matches!(&*text, "/etc/localtime" | "/etc/timezone") {
             self.volumes.push(json!({"containerPath": mount.target, "hostPath": text, "mode": "RO"}));
         } else {
-            mount.field.warn("is a path on the agent, which must allow it with --volume-dirs");
+            mount.field.warn("is a path on the agent, which must allow it with --volume-dirs; if only one agent has its data, add a placement constraint");
+            let is_created = mount.field.get("bind").get("create_host_path").flag() != Some(false);
+            self.created_dirs.extend(is_created.then(|| mount.target.clone()));
             self.directories.push((mount.target.clone(), false));
             self.add_volume(mount, "hostPath", json!(text));
         }

@@ -36,7 +36,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-queries", "types wire registry broker records pages"),
     ("proffer-web", "types packages support wire identity broker client records pages marathon jobs queries"),
     ("proffer-mesos", "types wire mesos-wire registry queries web"),
-    ("proffer-services", "types wire client marathon cluster deployments packages jobs support"),
+    ("proffer-services", "types wire client marathon cluster deployments packages jobs compose support"),
     ("proffer-cli", "types support identity client records marathon packages jobs compose"),
     ("proffer-executor", "wire launcher"),
     ("proffer-agent", "types wire wal containerizer images mesos-wire client disks support"),

@@ -12,7 +12,7 @@ use proffer_jobs::status::{Explanation, Job, JobDetail, Run, Runs, Saved};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-pub(super) use self::once::run_once;
+pub(super) use self::once::follow_run;
 use super::Cluster;
 use super::service::api::{self, request};
 use crate::args::Format;

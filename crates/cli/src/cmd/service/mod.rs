@@ -249,8 +249,13 @@ async fn apply(cluster: &Cluster, definition: Vec<u8>, change: ChangeArgs) -> Re
         .await
 }
 
-async fn preview(cluster: &Cluster, definition: Vec<u8>, change: ChangeArgs) -> Result<Preview, Failure> {
-    let request = request("POST", &format!("dry-run/POST/services?force={}", change.force));
+async fn preview(
+    cluster: &Cluster,
+    definition: Vec<u8>,
+    change: ChangeArgs,
+    query: &str,
+) -> Result<Preview, Failure> {
+    let request = request("POST", &format!("dry-run/POST/services?force={}{query}", change.force));
     api::call(cluster, request.with_json(definition)).await.map_err(|failure| {
         if failure.code == Code::NotFound {
             failure.next("upgrade proffer-services, which has no dry runs")
@@ -266,7 +271,7 @@ async fn dry_run(
     change: ChangeArgs,
     out: &Out,
 ) -> Result<(), Failure> {
-    let result = preview(cluster, definition, change).await?;
+    let result = preview(cluster, definition, change, "").await?;
     for warning in &result.warnings {
         tell!("proffer: warning: {}", clean(warning));
     }

@@ -83,7 +83,11 @@ impl Sources {
             for mount in mounts(service).into_values() {
                 match mount.kind {
                     Kind::Bind(source) if !mount.is_read_only && can_share(service) => {
-                        written.extend(local_path(context, &source))
+                        let path = local_path(context, &source);
+                        if path.as_ref().is_some_and(|path| !path.starts_with(context.directory)) {
+                            mount.field.warn("is copied for this project alone; to share files with another, give both a volume with the same `name`");
+                        }
+                        written.extend(path)
                     }
                     Kind::Named(key) => {
                         let former = Claim { path: &mount.target, persistent: &Persistent::default() }

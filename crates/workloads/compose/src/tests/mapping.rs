@@ -70,13 +70,28 @@ fn ports_are_published_on_the_edge_proxy_unless_they_are_on_loopback() {
     let loopback =
         "'127.0.0.1:9000-9001:90-91', '[::1]:53:53/udp', '127.1.2.3::70', {target: 1, host_ip: '::1'}";
     assert_eq!(published(loopback), json!([]));
-    web("ports: [22:22]").assert_warns("services.web.ports[0]: the edge proxy cannot give port 22");
-    web("ports: [8080:80]").assert_warns("services.web.ports[0]: is served only by public agents");
+    web("ports: [22:22]").assert_warns("services.web.ports[0]: gets a free port");
 
     let on_host = web("network_mode: host, ports: [8080:80]");
     let app = on_host.app("web");
     assert_eq!(json!([app["networks"], app["portDefinitions"]]), json!([[{"mode": "host"}], []]));
-    assert_eq!((on_host.project().network, on_host.project().ports), (None, Vec::new()));
+    assert_eq!(on_host.project().network, None);
+}
+
+#[test]
+fn a_low_port_needs_a_grant_unless_the_service_has_it() {
+    let mut machine = web("ports: [80:80, 222:22, 8443:8443/udp]");
+    let numbers = |machine: &super::Machine| {
+        json!([0, 1, 2].map(|n| machine.app("web")["labels"][format!("HAPROXY_{n}_PUBLISH")].clone()))
+    };
+    let (granted, all) = (machine.app("web"), json!(["80", "222", "8443"]));
+    assert_eq!(numbers(&machine), all);
+    machine.input.survey.taken_ports.insert(proffer_marathon::FixedPort { number: 80, udp: false });
+    assert_eq!(numbers(&machine), json!([null, "222", "8443"]));
+    machine.input.survey.denies_low_ports = true;
+    assert_eq!(numbers(&machine), json!([null, null, "8443"]));
+    machine.input.survey.deployed.insert("/shop/web".parse().unwrap(), granted);
+    assert_eq!(numbers(&machine), all);
 }
 
 #[test]
@@ -264,4 +279,16 @@ fn an_update_replaces_as_many_instances_at_once_as_in_swarm() {
         ]),
         json!([null, "60s", "true"])
     );
+}
+
+#[test]
+fn a_dependencys_update_restarts_the_services_that_ask_for_it() {
+    let app = |restart: bool, db: &str| {
+        web(&format!("depends_on: {{db: {{restart: {restart}}}}}"))
+            .then(format!("services: {{db: {{{db}}}}}"))
+            .app("web")
+    };
+    assert_ne!(app(true, "image: a"), app(true, "image: b"));
+    assert_eq!(app(true, "image: a"), app(true, "image: a, scale: 2"));
+    assert_eq!(app(false, "image: a"), app(false, "image: b"));
 }

@@ -117,8 +117,15 @@ fn later_files_replace_append_and_reset() {
             "command: [a, b], ports: ['8080:80'], healthcheck: {test: x}, environment: [A=1, B=1], volumes: ['/a:/v']",
         )
     };
-    let ports =
-        |machine: &Machine| Vec::from_iter(machine.project().ports.iter().map(|port| port.container_port));
+    let ports = |machine: &Machine| {
+        Vec::from_iter(
+            machine
+                .project()
+                .apps()
+                .flat_map(|app| app["container"]["portMappings"].as_array().unwrap())
+                .map(|port| port["containerPort"].clone()),
+        )
+    };
     let machine = base().then(
         "services:\n  web:\n    command: [x]\n    ports: ['8443:443', '8080:80']\n    healthcheck: !reset null\n    \
          environment: {B: 2}\n    volumes: ['/b:/v/']",

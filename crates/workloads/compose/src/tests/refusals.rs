@@ -47,7 +47,7 @@ fn each_unsupported_setting_of_a_service_has_its_path() {
         ("deploy: {update_config: {order: first}}", "deploy.update_config.order", "start-first"),
         ("runtime: runsc", "runtime", "remove it"),
         ("extra_hosts: [a]", "extra_hosts[0]", "NAME:ADDRESS"),
-        ("dns: 10.0.0.1", "dns", "DNS settings"),
+        ("dns: server", "dns[0]", "an IP address"),
         ("pid: 'service:a'", "pid", "pod"),
         ("platform: windows/amd64", "platform", "linux/amd64"),
         ("gpus: all", "gpus", "write a number"),
@@ -56,7 +56,7 @@ fn each_unsupported_setting_of_a_service_has_its_path() {
         ("runtime: nvidia", "runtime", "gpus: 1"),
         ("cap_add: [IPC_LOCK]", "cap_add[0]", "ulimits"),
         ("pull_policy: never", "pull_policy", "always or missing"),
-        ("ports: ['53:53/udp']", "ports[0]", "only TCP"),
+        ("ports: ['53:53/sctp']", "ports[0]", "only TCP"),
         ("ports: ['10.0.0.1:8080:80']", "ports[0]", "remove the address"),
         ("ports: ['localhost:8080:80']", "ports[0]", "remove the address"),
         ("ports: ['70000:80']", "ports[0]", "8080:80"),
@@ -86,11 +86,10 @@ fn what_services_would_share_is_refused() {
     compose(
         "services:\n  a_b: {image: x, volumes: ['v:/v'], ports: ['8080:80'], networks: [front]}\n  \
          a-b: {image: x, volumes: ['v:/v'], ports: ['8080:81']}\n  c: {image: x, volumes: ['w:/w'], scale: 2}\n\
-         volumes: {v: {external: true}, w: {driver: nfs, driver_opts: {a: b}}}\nnetworks: {front: {internal: true}}",
+         volumes: {v: {external: true}, w: {driver: nfs, driver_opts: {a: b}}}\nnetworks: {front: {external: true}}",
     )
     .assert_refused(&[
-        ("networks", "default, front"),
-        ("networks.front.internal", "remove it"),
+        ("networks.front.external", "remove it"),
         ("services.a_b", "the id /shop/a-b"),
         ("services.a_b.ports[0]", "also published by services.a-b.ports[0]"),
 
@@ -136,4 +135,14 @@ fn a_global_service_can_only_mount_files_that_can_be_copied() {
             ("services.web.volumes[1]", "64 KiB together"),
             ("services.web.volumes[3]", "inside"),
         ]);
+}
+
+#[test]
+fn an_alias_does_not_take_the_clients_of_another_network() {
+    let with = |network: &str| {
+        web("networks: {x: {aliases: [db]}, default: }")
+            .then(format!("services: {{db: {{image: a, networks: [{network}]}}}}\nnetworks: {{x: , y: }}"))
+    };
+    with("default").assert_refused(&[("services.web.networks", "has it too")]);
+    assert_eq!(with("y").app("web")["labels"]["PROFFER_SEGMENTS"], "default,x");
 }

@@ -102,3 +102,21 @@ fn a_container_that_holds_its_data_is_not_restarted_only_to_get_a_volume() {
     };
     assert_eq!([again("", false), again("", true), again("command: new", false)], [true, false, false]);
 }
+
+#[test]
+fn a_mount_above_an_images_volume_can_be_added_and_removed() {
+    let next = |keys: &str, old: Option<serde_json::Value>| {
+        let (mut machine, id) = (
+            super::web(keys).then("volumes: {v: }"),
+            "/shop/web".parse::<proffer_marathon::PathId>().unwrap(),
+        );
+        machine.input.images.entry("nginx".into()).or_default().volumes.push("/db/data".into());
+        machine.input.survey.running.insert(id.clone());
+        machine.input.survey.deployed.extend(old.map(|old| (id, old)));
+        machine.app("web")
+    };
+    let (inner, outer) = (next("volumes: []", None), next("volumes: ['v:/db']", None));
+    assert_ne!(outer["container"], inner["container"]);
+    assert_eq!(next("volumes: ['v:/db']", Some(inner.clone()))["container"], inner["container"]);
+    assert_eq!(next("volumes: []", Some(outer)), inner);
+}

@@ -3,30 +3,35 @@
 pub(super) mod files;
 mod orphans;
 pub(super) mod removal;
+mod rollout;
 mod shared;
 mod sites;
 mod storage;
 mod survey;
 mod trees;
 
+use std::time::Duration;
+
 use proffer_client::access::{self, Order, PutSecret};
 use proffer_client::networks::{NewNetwork, admits};
-use proffer_compose::{Project, Step};
+use proffer_compose::Project;
 use proffer_marathon::preview::Preview;
+use proffer_marathon::project::{Overview, PortStatus};
 use proffer_marathon::status::{Changed, ServiceDetail};
 use proffer_types::Role;
 use proffer_types::access::{Permission, Protection, Subtree};
 use serde::Serialize;
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use self::files::{Definition, Files};
 use self::orphans::Orphans;
-use self::sites::Sites;
+
 use self::storage::Storage;
 use super::{announce, apply, get, preview, wait};
-use crate::args::service::{AddArgs, FileArgs};
+use crate::args::service::{AddArgs, FileArgs, WaitArgs};
+use crate::cmd::Cluster;
 use crate::cmd::auth::advice;
-use crate::cmd::{Cluster, job};
 use crate::fail::{Code, Failure};
 use crate::render::text::clean;
 use crate::render::{self, Out, tell};
@@ -38,17 +43,9 @@ struct Added<'a> {
     changed: &'a Changed,
     /// The jobs that have run.
     jobs: Vec<&'a Value>,
-    ports: Vec<Port>,
+    ports: Vec<PortStatus>,
     /// The services and jobs that `--prune` has removed.
     removed: Vec<String>,
-}
-
-/// Where a published port is reached.
-#[derive(Serialize)]
-struct Port {
-    service: String,
-    container_port: u16,
-    edge_port: u64,
 }
 
 /// Prints the definitions. Secrets appear only by name.
@@ -90,9 +87,16 @@ pub(super) async fn add(
     }
     let project = &files.translate()?;
     files::warn(project);
+    let orphans = Orphans::find(cluster, project).await?;
+    if !prune {
+        orphans.check_kept()?;
+        orphans.warn();
+    }
     // Whatever the cluster refuses must be known before the first step.
     let mut planned =
-        preview(cluster, project.definition().to_string().into_bytes(), change).await.map_err(advise)?;
+        preview(cluster, project.definition().to_string().into_bytes(), change, &orphans.query())
+            .await
+            .map_err(advise)?;
     // The command creates the project's network itself.
     let advice = project.network.as_ref().map(|name| format!("proffer network create {name} "));
     for warning in
@@ -100,16 +104,23 @@ pub(super) async fn add(
     {
         *warning = "the project's network does not exist yet, and would be created".into();
     }
-    require_secured(cluster, project).await?;
+
     shared::check(cluster, project).await?;
     require_permissions(cluster, project).await?;
-    let orphans = Orphans::find(cluster, project).await?;
-    if !prune {
-        orphans.check_kept()?;
-        orphans.warn();
-    }
-    let mut sites = Box::pin(Sites::check(cluster, project)).await?;
+    shared::check_identity(cluster, project, &files.input.survey, change.force).await?;
+
+    let mut steps = Box::pin(sites::place(cluster, project)).await?;
     let storage = Box::pin(Storage::check(cluster, &files, project, args)).await?;
+    let survey = &files.input.survey;
+    let is_stopped = |id| storage.plan.suspend.contains(id) && !orphans.is_removed_first(id);
+    steps.suspend.extend(
+        survey
+            .deployed
+            .iter()
+            .filter(|(id, _)| is_stopped(*id))
+            .map(|(id, old)| (id.clone(), rollout::taker(project, old))),
+    );
+    steps.remove.clone_from(&orphans.deferred);
     if args.dry_run {
         return dry_run(
             project,
@@ -127,6 +138,9 @@ pub(super) async fn add(
                 clean(id)
             )));
     }
+    shared::store_identity(cluster, project).await?;
+    // First, because only the attempt shows whether a cluster that is not secured takes them.
+    store_secrets(cluster, project).await?;
     if let code @ 1.. = Box::pin(storage.apply()).await? {
         tell!("  {INCOMPLETE}");
         return Ok(code);
@@ -137,48 +151,14 @@ pub(super) async fn add(
             tell!("network {name} created");
         }
     }
-    for (name, value) in &project.secrets {
-        let order =
-            PutSecret { role: project.role().into(), name: name.clone(), value: value.0.clone().into() };
-        access::change(&cluster.admin, Order::PutSecret(order)).await?;
-    }
 
     // The daemon makes a new writer wait only for one that is removed. Otherwise the two would share the directory.
     let kept_volumes = if prune { orphans.remove_replaced(cluster).await? } else { Vec::new() };
-    let mut all = Changed { kept_volumes, ..Changed::default() };
-    for (index, step) in project.steps.iter().enumerate() {
-        let apps = match step {
-            Step::Deploy(apps) => apps,
-            Step::Run(definition) => {
-                let run = async {
-                    let placed = sites.place(cluster, project, index, definition).await?;
-                    job::run_once(cluster, &placed, project.role(), change.wait.timeout).await
-                };
-                let ran = Box::pin(run).await;
-                ran.map_err(|failure| Failure {
-                    what: format!("{}\n  {INCOMPLETE}", failure.what),
-                    ..failure
-                })?;
-                continue;
-            }
-        };
-        let group = json!({"id": project.group, "apps": apps});
-        let changed = apply(cluster, group.to_string().into_bytes(), change).await?;
-        if index + 1 < project.steps.len() {
-            let code = wait::wait(cluster, &changed, change.wait.timeout).await?;
-            if code != 0 {
-                tell!("  {INCOMPLETE}");
-                return Ok(code);
-            }
-        }
-        all.version = changed.version;
-        all.deployment = changed.deployment.or(all.deployment);
-        all.services.extend(changed.services);
-        all.created.extend(changed.created);
-        all.warnings.extend(changed.warnings);
-        all.kept_volumes.extend(changed.kept_volumes);
-    }
-
+    let mut all = match project.jobs().next() {
+        None => apply(cluster, project.definition().to_string().into_bytes(), change).await?,
+        Some(_) => Box::pin(rollout::run(cluster, project, &steps, survey.ended_rollout, change)).await?,
+    };
+    all.kept_volumes.extend(kept_volumes);
     let mut removed = Vec::new();
     if prune {
         all.kept_volumes.extend(orphans.remove_rest(cluster).await?);
@@ -186,26 +166,51 @@ pub(super) async fn add(
     }
     all.kept_volumes
         .retain(|name| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it)));
-    let ports = ports(cluster, project, &mut all.warnings).await?;
+    report(cluster, project, all, removed, change.wait, out).await
+}
+
+/// Waits if that is wanted, and prints the result with the addresses that work by then.
+async fn report(
+    cluster: &Cluster,
+    project: &Project,
+    mut all: Changed,
+    removed: Vec<String>,
+    args: WaitArgs,
+    out: &Out,
+) -> Result<u8, Failure> {
+    let waited = if args.wait { wait::wait(cluster, &all, args.timeout).await } else { Ok(0) };
+    let ports = match ports(cluster, project, &mut all.warnings).await {
+        Err(_) if waited.is_err() => Vec::new(),
+        other => other?,
+    };
     let added = Added { changed: &all, jobs: project.jobs().map(|job| &job["id"]).collect(), ports, removed };
-    let ports = added.ports.iter().map(|Port { service, container_port, edge_port }| {
-        format!("{service} port {container_port} is port {edge_port} of the edge proxy")
-    });
+    let ports = added
+        .ports
+        .iter()
+        .map(|it| clean(&format!("{} port {} is {}", it.service, it.inside(), it.outside())));
     let lines = added.removed.iter().map(|id| format!("{} removed", clean(id))).chain(ports);
     announce(&all, &added, "applied", lines.collect(), out)?;
-    if change.wait.wait { wait::wait(cluster, &all, change.wait.timeout).await } else { Ok(0) }
+    match added.ports.iter().find(|port| port.refused && args.wait && matches!(waited, Ok(0))) {
+        None => waited,
+        Some(port) => Err(Failure::new(
+            Code::Failed,
+            format!("{} runs, but its port {} is not published", clean(&port.service), port.inside()),
+        )
+        .next("correct the cause in the warnings above, and add the project again")),
+    }
 }
 
 const INCOMPLETE: &str = "the rest of the project was not deployed; adding it again continues";
 
-async fn require_secured(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
-    if project.secrets.is_empty() {
-        return Ok(());
-    }
-    // Only a secured cluster denies the request.
-    if access::get(&cluster.admin).await.is_ok_and(|access| access.encryption == Protection::Off) {
-        return Err(Failure::new(Code::Usage, "the project has secrets, which need a secured cluster")
-            .next("use one, such as `proffer dev --secure`, or pass the values in environment"));
+async fn store_secrets(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
+    for (name, value) in &project.secrets {
+        let order =
+            PutSecret { role: project.role().into(), name: name.clone(), value: value.0.clone().into() };
+        let Err(error) = access::change(&cluster.admin, Order::PutSecret(order)).await else { continue };
+        let is_open =
+            access::get(&cluster.admin).await.is_ok_and(|access| access.encryption == Protection::Off);
+        let failure = Failure::from(error);
+        return Err(if is_open { Failure { code: Code::Usage, ..failure } } else { failure });
     }
     Ok(())
 }
@@ -258,20 +263,26 @@ fn dry_run(
     out.said(&record, &text)
 }
 
-/// Reads the numbers from the cluster, which assigns those that the project leaves open. Adds what keeps them from working.
+/// Where the project's ports are reached, once the proxies have reported. Adds what keeps them from working.
 async fn ports(
     cluster: &Cluster,
     project: &Project,
     warnings: &mut Vec<String>,
-) -> Result<Vec<Port>, Failure> {
-    let mut ports = Vec::new();
-    for own in project.ports.chunk_by(|a, b| a.service == b.service) {
-        let detail: ServiceDetail = get(cluster, &own[0].service, "").await?;
-        let mappings = &detail.definition["container"]["portMappings"];
-        ports.extend(own.iter().filter_map(|port| {
-            let edge_port = mappings[port.index]["servicePort"].as_u64()?;
-            Some(Port { service: port.service.to_string(), container_port: port.container_port, edge_port })
-        }));
+) -> Result<Vec<PortStatus>, Failure> {
+    const PROXY_TIMEOUT: Duration = Duration::from_secs(15);
+    let deadline = Instant::now() + PROXY_TIMEOUT;
+    let mut ports = loop {
+        let overview: Option<Overview> =
+            orphans::call(cluster, "GET", &format!("projects{}", project.group)).await?;
+        let ports = overview.unwrap_or_default().ports;
+        if ports.iter().all(|port| !port.pending) || Instant::now() > deadline {
+            break ports;
+        }
+        sleep(Duration::from_millis(100)).await;
+    };
+    ports.retain(|port| project.apps().any(|app| app["id"] == port.service));
+    for id in ports.chunk_by(|a, b| a.service == b.service).filter_map(|own| own[0].service.parse().ok()) {
+        let detail: ServiceDetail = get(cluster, &id, "").await?;
         for warning in detail.warnings {
             if !warnings.iter().any(|known| known.ends_with(&warning)) {
                 warnings.push(warning);

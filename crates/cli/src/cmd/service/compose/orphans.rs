@@ -19,8 +19,14 @@ use crate::render::text::clean;
 pub(super) struct Orphans {
     services: Vec<PathId>,
     jobs: Vec<String>,
-    /// Those of `services` whose host directory a new service writes to, with that service and the directory.
-    replaced: BTreeMap<PathId, (PathId, String)>,
+    /// Those of `services` whose host directory or port another service takes, each with the conflict.
+    replaced: BTreeMap<PathId, String>,
+    /// Those of them that a rollout removes, each with the step that takes its port.
+    pub(super) deferred: BTreeMap<PathId, usize>,
+}
+
+fn claimed_ports(app: &Value, group: &PathId) -> BTreeSet<proffer_marathon::FixedPort> {
+    parse_app(app, group).map(|it| Spec::from(it.0).claimed_ports()).unwrap_or_default()
 }
 
 /// The app, if it is pinned to a host directory.
@@ -64,6 +70,8 @@ impl Orphans {
         let existing = BTreeSet::from_iter(services.iter().filter_map(|it| it.id.parse::<PathId>().ok()));
         let writers = project.apps().filter_map(|app| writer(app, &project.group));
         let added = Vec::from_iter(writers.filter(|spec| !existing.contains(spec.id())));
+        let ports = |app| claimed_ports(app, &project.group);
+        let wanted_ports = project.apps().flat_map(ports).collect();
         for id in existing {
             if id.parent() == project.group
                 && !wanted.contains(id.as_str())
@@ -73,10 +81,27 @@ impl Orphans {
                 let Some(detail) = detail.filter(|it| is_own(&it.labels)) else { continue };
                 let successor = writer(&detail.definition, &project.group).and_then(|old| {
                     added.iter().find_map(|new| {
-                        Some((new.id().clone(), old.common_directory(new)?.display().to_string()))
+                        Some(format!(
+                            "{} would write to {} together with {id}",
+                            new.id(),
+                            old.common_directory(new)?.display()
+                        ))
                     })
                 });
-                orphans.replaced.extend(successor.map(|it| (id.clone(), it)));
+                let taken = claimed_ports(&detail.definition, &project.group)
+                    .intersection(&wanted_ports)
+                    .next()
+                    .map(|port| format!("port {port} is used by {id}"));
+                if successor.is_none() && taken.is_some() && project.jobs().next().is_some() {
+                    let held = claimed_ports(&detail.definition, &project.group);
+                    orphans.deferred.insert(
+                        id.clone(),
+                        project
+                            .step_of(|app| !claimed_ports(app, &project.group).is_disjoint(&held))
+                            .unwrap_or(0),
+                    );
+                }
+                orphans.replaced.extend(successor.or(taken).map(|it| (id.clone(), it)));
                 orphans.services.push(id);
             }
         }
@@ -97,8 +122,17 @@ impl Orphans {
         Ok(orphans)
     }
 
+    pub(super) fn is_removed_first(&self, id: &PathId) -> bool {
+        self.replaced.contains_key(id) && !self.deferred.contains_key(id)
+    }
+
     pub(super) fn ids(&self) -> Vec<String> {
         self.services.iter().map(PathId::to_string).chain(self.jobs.iter().cloned()).collect()
+    }
+
+    /// The parameters with which a dry run assumes [`remove_replaced`](Self::remove_replaced).
+    pub(super) fn query(&self) -> String {
+        self.replaced.keys().flat_map(|id| ["&remove=", id.as_str()]).collect()
     }
 
     pub(super) fn warn(&self) {
@@ -107,20 +141,17 @@ impl Orphans {
         }
     }
 
-    /// Refuses what looks like a rename without `--prune`, which would run both services on one directory.
+    /// Refuses what looks like a rename without `--prune`, which would run both services on one directory or port.
     pub(super) fn check_kept(&self) -> Result<(), Failure> {
-        let Some((old, (new, path))) = self.replaced.first_key_value() else { return Ok(()) };
-        let what = format!(
-            "{new} would write to {} together with {old}, which is no longer in the project",
-            clean(path)
-        );
+        let Some((old, conflict)) = self.replaced.first_key_value() else { return Ok(()) };
+        let what = format!("{}, which is no longer in the project", clean(conflict));
         Err(Failure::new(Code::Conflict, what)
             .next(format!("add --prune to stop {old} first, or keep it in the file to run both")))
     }
 
     /// Returns the volumes that are kept.
     pub(super) async fn remove_replaced(&self, cluster: &Cluster) -> Result<Vec<String>, Failure> {
-        remove_services(cluster, self.replaced.keys().collect()).await
+        remove_services(cluster, self.replaced.keys().filter(|id| self.is_removed_first(id)).collect()).await
     }
 
     /// Returns the volumes that are kept.

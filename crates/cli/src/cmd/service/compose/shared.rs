@@ -3,6 +3,7 @@
 use proffer_client::networks::admits;
 use proffer_compose::Project;
 use proffer_marathon::PathId;
+use proffer_marathon::project::{Identity, Survey};
 use proffer_marathon::status::ServiceDetail;
 use proffer_types::Role;
 
@@ -14,6 +15,56 @@ use crate::render::text::clean;
 pub(super) async fn check(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
     network(cluster, project).await?;
     secrets(cluster, project).await
+}
+
+/// Refuses to replace a project whose name only looks the same as an id, and a secret that the project has not stored itself.
+pub(super) async fn check_identity(
+    cluster: &Cluster,
+    project: &Project,
+    survey: &Survey,
+    force: bool,
+) -> Result<(), Failure> {
+    let prefix = format!("{}_", project.group.safe());
+    let exists = !survey.deployed.is_empty() || survey.volumes.iter().any(|name| name.starts_with(&prefix));
+    if let Some(other) =
+        survey.identity.as_ref().filter(|it| exists && it.name != project.spelling).map(|it| clean(&it.name))
+    {
+        return Err(Failure::new(
+            Code::Conflict,
+            format!("the project {other} already has the group {} and its volumes", project.group),
+        )
+        .next(format!("choose another name with --project, or update that project with --project {other}")));
+    }
+    // Release 0.4 did not record a project's secrets.
+    if force || project.secrets.is_empty() || (exists && survey.identity.is_none()) {
+        return Ok(());
+    }
+    let stored = proffer_client::access::list_secrets(&cluster.admin).await?;
+    // Read after them, because a concurrent command may have stored both.
+    let current: Option<Survey> =
+        super::orphans::call(cluster, "GET", &format!("projects{}::survey", project.group)).await?;
+    let Some(own) = current.map(|it| it.identity.unwrap_or_default().secrets) else { return Ok(()) };
+    match stored.iter().find(|it| {
+        it.role == project.role() && project.secrets.contains_key(&it.name) && !own.contains(&it.name)
+    }) {
+        None => Ok(()),
+        Some(it) => Err(Failure::new(
+            Code::Conflict,
+            clean(&format!("the secret {}/{} exists, and this project did not store it", it.role, it.name)),
+        )
+        .next("rename the project's secret, or overwrite it with --force")),
+    }
+}
+
+pub(super) async fn store_identity(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
+    let identity =
+        Identity { name: project.spelling.clone(), secrets: project.secrets.keys().cloned().collect() };
+    let request = api::request("POST", &format!("projects{}::identity", project.group));
+    match api::call(cluster, request.with_json(serde_json::json!(identity).to_string())).await {
+        // An older daemon has no such route.
+        Err(failure) if failure.code == Code::NotFound => Ok(()),
+        other => other,
+    }
 }
 
 async fn network(cluster: &Cluster, project: &Project) -> Result<(), Failure> {

@@ -46,7 +46,7 @@ pub(super) struct Storage<'a> {
     args: &'a AddArgs,
     route: String,
     request: StorageRequest,
-    plan: StoragePlan,
+    pub(super) plan: StoragePlan,
     /// By name without the role.
     targets: BTreeMap<&'a str, Target<'a>>,
 }
@@ -175,7 +175,12 @@ impl<'a> Storage<'a> {
         };
         let (route, body) = (format!("projects{}::storage", project.group), json!(wanted).to_string());
         let has_mounts = body.contains(labels::VOLUME);
-        let plan = match api::call(cluster, request("POST", &route).with_json(body)).await {
+        let plan = match api::call(
+            cluster,
+            request("POST", &format!("{route}?force={}", args.change.force)).with_json(body),
+        )
+        .await
+        {
             Err(failure) if failure.code == Code::NotFound && has_mounts => {
                 return Err(Failure::new(
                     Code::Conflict,
@@ -253,7 +258,8 @@ impl<'a> Storage<'a> {
                 .upload(cluster, &cluster.admin.volume(&target.name).await?, self.args.overwrite_files, false)
                 .await?;
         }
-        for id in &self.plan.suspend {
+        // A rollout stops them as late as it can, because a job may fail before.
+        for id in self.plan.suspend.iter().filter(|_| self.request.jobs.is_empty()) {
             let scale = request("POST", &format!("services{id}::scale?force={}", change.force))
                 .with_json(json!({"instances": 0}).to_string());
             let changed: Changed = api::call(cluster, scale).await?;
@@ -264,9 +270,10 @@ impl<'a> Storage<'a> {
         Ok(0)
     }
 
-    /// With the caller's own permissions and limits. After a refusal, the volumes that this call has created are removed.
+    /// With the caller's own permissions and limits. After a refusal, the volumes that this call has created are removed,
+    /// unless a concurrent command may be using them.
     async fn create(&self) -> Result<(), Failure> {
-        let (admin, mut created) = (&self.cluster.admin, Vec::new());
+        let (admin, mut created, mut is_shared) = (&self.cluster.admin, Vec::new(), false);
         for (key, target) in &self.targets {
             let (name, size_bytes) = (target.name.clone(), target.bytes());
             let needs_size = target.volume.bytes.is_some() || !target.changed.is_empty();
@@ -287,10 +294,12 @@ impl<'a> Storage<'a> {
                 _ => Ok(()),
             };
             let Err(error) = result else { continue };
-            // If a concurrent command has created this volume, it may be using the others.
-            if error.refused().is_some()
-                && (target.row.is_some() || admin.volume(&target.name).await.is_err())
-            {
+            // A concurrent command has created it.
+            if target.row.is_none() && admin.volume(&target.name).await.is_ok() {
+                is_shared = true;
+                continue;
+            }
+            if error.refused().is_some() && !is_shared {
                 for name in created {
                     _ = admin.order(DestroyVolumeRequest { name: name.clone(), ..Default::default() }).await;
                 }

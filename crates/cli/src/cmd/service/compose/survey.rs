@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
 use proffer_compose::Project;
+use proffer_marathon::labels;
 use proffer_marathon::project::ImageFacts;
 use serde_json::Value;
 
@@ -22,6 +23,25 @@ fn image(app: &Value) -> &str {
     app["container"]["docker"]["image"].as_str().unwrap_or_default()
 }
 
+/// A daemon of release 0.4 has no rollouts, and would ignore the isolation of networks.
+fn require_old_features(project: &Project) -> Result<(), Failure> {
+    let mut keys =
+        project.apps().filter_map(|app| app["labels"].as_object()).flat_map(|labels| labels.keys());
+    let is_new = |key: &String| {
+        [labels::SEGMENTS, labels::INTERNAL].contains(&key.as_str())
+            || key.ends_with("_PUBLISH")
+            || key.ends_with("_PASSTHROUGH")
+    };
+    if project.jobs().next().is_none() && !keys.any(is_new) {
+        return Ok(());
+    }
+    Err(Failure::new(
+        Code::Conflict,
+        "this proffer-services is too old for the project's jobs, networks or ports",
+    )
+    .next("upgrade it, or use the `proffer` of its release"))
+}
+
 /// `draft` is the translation without this knowledge.
 pub(super) async fn complete(
     cluster: &Cluster,
@@ -32,7 +52,10 @@ pub(super) async fn complete(
     let (input, route) = (&mut files.input, format!("projects{}", draft.group));
     input.start_empty = args.start_empty;
     // An older daemon has no such route.
-    let Some(survey) = call(cluster, "GET", &format!("{route}::survey")).await? else { return Ok(()) };
+    let Some(survey) = call(cluster, "GET", &format!("{route}::survey")).await? else {
+        input.survey.denies_low_ports = true;
+        return require_old_features(&files.translate()?);
+    };
     input.survey = survey;
 
     let apps = BTreeMap::from_iter(draft.apps().map(|app| (image(app), app)));
