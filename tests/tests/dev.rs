@@ -171,6 +171,17 @@ async fn a_local_cluster_leaves_no_trace_and_is_resumed_where_it_was_kept() {
     // In a temporary directory, which goes.
     let dev = Dev::start(temp.path(), &shape).await;
     assert_eq!(dev.proffer(&["run", "--", "echo", "hi"]).await, "hi\n");
+    if root {
+        let mut put = Command::new("sh");
+        put.args(["-c", r#"echo pw | "$0" --master "$1" secret put eng/key"#])
+            .arg(program("proffer"))
+            .arg(&dev.masters);
+        good(ran(put, LIMIT).await);
+        assert_eq!(
+            dev.proffer(&["run", "--secret-env", "KEY=eng/key", "--", "printenv", "KEY"]).await.trim(),
+            "pw"
+        );
+    }
     dev.proffer(&["run", "--detach", "--array", "1-4", "--", "sleep", "3600"]).await;
     until("four tasks run", LIMIT, async || {
         let list = dev.proffer(&["--quiet", "task", "list", "--state", "RUNNING"]).await;

@@ -13,7 +13,7 @@ pub(crate) struct DevArgs {
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) agents: Option<u16>,
     /// Number of additional public agents, whose resources are reserved for slave_public. They divide this machine's
-    /// resources a second time. The edge proxy listens there on --port plus 80 and plus 443
+    /// resources a second time. The edge proxy then runs there, and not on the first agent
     /// [default: 0, or the value stored in --dir].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(0..=6))]
     pub(crate) public_agents: Option<u16>,

@@ -235,9 +235,9 @@ impl Layout {
         machines::install(&self.machines_dir(), &template)
     }
 
-    /// The edge proxy's HTTP address, if there is a public agent.
+    /// The edge proxy's HTTP address, if there are services.
     pub(super) fn edge(&self) -> Option<String> {
-        (self.services && self.public_agents > 0).then(|| address(self.port + public::HTTP_ABOVE))
+        self.services.then(|| address(self.port + public::HTTP_ABOVE))
     }
 
     /// What removes all that the agents have made outside their work directories.
@@ -298,6 +298,7 @@ impl Layout {
         let mut args = vec!["--id".into(), n.to_string(), "--listen".into(), listen.clone()];
         args.extend(["--advertise".into(), listen]);
         args.extend(["--data-dir".into(), text(&self.data_dir(n))]);
+        args.extend((!self.secure).then(|| "--unencrypted-secrets".into()));
         args.extend(["--provider".into(), text(&machines::program(&self.machines_dir()))]);
         // The clusters of one machine share its routing table, so they get different pools if their ports differ.
         args.extend(["--network-pool".into(), format!("10.{}.0.0/14", 64 + self.master_port(1) % 15 * 4)]);
@@ -338,10 +339,17 @@ impl Layout {
         };
         args.extend(["--hostname".into(), name.clone(), "--advertise".into(), advertised]);
         args.extend(public.iter().flat_map(|_| ["--public".into(), "true".into()]));
+        let is_edge = n == 1 && self.services && self.public_agents == 0;
+        if is_edge {
+            args.extend(["--edge".into(), "true".into()]);
+        }
+        args.extend(["--edge-any-port".into(), "true".into()]);
         let daemon = self.daemon(Kind::Agent, n, "proffer-agent", args, self.dir.join(name).join("log"));
         let mut args = self.agent_flags.over(&daemon.args);
         if public.is_some() {
-            public::add_edge_ports(&mut args, self.port);
+            public::add_edge_ports(&mut args, self.port, "slave_public");
+        } else if is_edge {
+            public::add_edge_ports(&mut args, self.port, proffer_types::team::EDGE_ROLE);
         }
         Daemon { args, ..daemon }
     }
@@ -354,7 +362,10 @@ impl Layout {
         args.extend(["--edge-http-port".into(), (self.port + public::HTTP_ABOVE).to_string()]);
         args.extend(["--edge-https-port".into(), (self.port + public::HTTPS_ABOVE).to_string()]);
         // Several public agents share this machine's ports.
-        args.extend(["--edge-bind".into(), "advertised".into()]);
+        args.extend([
+            "--edge-bind".into(),
+            if self.public_agents > 0 { "advertised" } else { "loopback" }.into(),
+        ]);
         self.daemon(
             Kind::Services,
             n,

@@ -1,4 +1,4 @@
-//! The public agents of a local cluster. They cannot have ports 80 and 443, which may be in use and need root.
+//! The edge proxies of a local cluster. Their host names cannot have ports 80 and 443, which may be in use and need root.
 
 use proffer_types::{Ranges, Resources};
 
@@ -9,7 +9,7 @@ const SERVICE_PORTS: (u64, u64) = (10_000, 20_000);
 
 /// Adds the edge proxy's ports to the value of `--resources` among `args`, which `--agent-flag` may have replaced.
 /// `port` is the first master's; the daemons' own ports lie between it and the HTTP port.
-pub(super) fn add_edge_ports(args: &mut [String], port: u16) {
+pub(super) fn add_edge_ports(args: &mut [String], port: u16, role: &str) {
     let ranges = |first: u64, last: u64| Ranges::new("ports", [(first, last)]).expect("one range");
     let (http, https) = (u64::from(port + HTTP_ABOVE), u64::from(port + HTTPS_ABOVE));
     let services = ranges(SERVICE_PORTS.0, SERVICE_PORTS.1).without(&ranges(port.into(), http));
@@ -19,8 +19,12 @@ pub(super) fn add_edge_ports(args: &mut [String], port: u16) {
     let Some(value) = args.get_mut(at) else { return };
     // The agent reports what is wrong with it.
     let Ok(given) = Resources::parse(value.trim_start_matches("--resources=")) else { return };
-    if given.filter(|attribution| attribution.role().is_some()).ports().is_empty() {
-        value.push_str(&format!(";ports(slave_public):{}", edge.without(&given.ports())));
+    if given
+        .filter(|attribution| attribution.role().is_some_and(|own| own.is_public() || own.is_edge()))
+        .ports()
+        .is_empty()
+    {
+        value.push_str(&format!(";ports({role}):{}", edge.without(&given.ports())));
     }
 }
 
@@ -32,7 +36,7 @@ mod tests {
     fn the_edge_ports_overlap_neither_the_daemons_nor_the_share() {
         let last = |args: &[&str], port| {
             let mut args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
-            add_edge_ports(&mut args, port);
+            add_edge_ports(&mut args, port, "slave_public");
             args.pop().unwrap()
         };
         let usual = "cpus:1;ports(slave_public):[5130-5130,5493-5493,10000-20000]";
