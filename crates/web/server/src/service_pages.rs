@@ -177,6 +177,10 @@ pub(super) async fn list(
     page: usize,
     link: impl Fn(usize) -> String + Send + 'static,
 ) -> Result<Page, Fault> {
+    let project = match api_path(&group) {
+        Ok(path) => get(web, connection, &path.replacen("/services", "/projects", 1)).await.ok(),
+        Err(_) => None,
+    };
     let (mut all, problem) = match get::<ServiceList>(web, connection, "/services").await {
         Ok(list) => (list.services, String::new()),
         Err(Fault::Problem(problem)) => (Vec::new(), sentences(&problem)),
@@ -216,7 +220,7 @@ pub(super) async fn list(
         let services = found[range].iter().map(|service| (*service).clone()).collect();
         html::services(
             &frame,
-            &Services { services, packages, page, statuses, q, problem, group, groups, actions },
+            &Services { services, packages, page, statuses, q, problem, group, groups, project, actions },
         )
     })
     .await

@@ -35,6 +35,8 @@ struct View<'a> {
     q: &'a str,
     problem: String,
     has_any: bool,
+    project: Option<&'a proffer_marathon::project::Overview>,
+    team: &'a str,
     columns: Vec<Column>,
     rows: Vec<Row>,
     pager: Pager,
@@ -108,6 +110,8 @@ pub fn services(frame: &Frame, data: &Services) -> Page {
     Page::of(&View {
         top: Top::new(frame, Place::Services, if data.group.is_empty() { "Services" } else { &data.group }),
         here: service_url(&data.group),
+        project: data.project.as_ref(),
+        team: data.group.split('/').nth(1).unwrap_or_default(),
         crumbs: (!data.group.is_empty()).then(|| links::groups(&data.group)),
         actions: data.actions.iter().map(Form::new).collect(),
         title: if !data.group.is_empty() {

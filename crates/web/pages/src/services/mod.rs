@@ -56,6 +56,8 @@ pub struct Services {
     pub group: String,
     /// The sums of each group, by id, if the rows are in the order of the tree.
     pub groups: std::collections::BTreeMap<String, GroupSums>,
+    /// What else belongs to the group, if it is a Compose project.
+    pub project: Option<proffer_marathon::project::Overview>,
     /// The actions on the group.
     pub actions: Vec<ActionForm>,
 }
