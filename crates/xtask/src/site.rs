@@ -46,6 +46,10 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     if args.database {
         drop(crate::images::Registry::start(&["postgresql".into()], 0)?);
         command.env("PROFFER_SITE_IMAGES", workspace::scratch("images/storage")?);
+    } else {
+        prerequisites::check(&["proffer-tests"]);
+        crate::test::prepare_images();
+        command.env("PROFFER_SITE_LAYOUT", workspace::target().join("software-layout/made/layout"));
     }
     prerequisites::check(&["proffer-cli"]);
     let built = workspace::build(&[&workspace::PACKAGES[..], &["--bins", "--test", "machines"]].concat())?;

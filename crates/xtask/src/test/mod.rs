@@ -153,7 +153,7 @@ fn run_ordinary(args: &Args, report: &mut Report) -> Result<()> {
 }
 
 /// Builds the images of real software, for which several cluster tests would otherwise wait at once.
-fn prepare_images() {
+pub(crate) fn prepare_images() {
     if !nix::unistd::geteuid().is_root() {
         return;
     }

@@ -3,6 +3,7 @@
 mod database;
 mod faults;
 mod growth;
+mod guestbook;
 mod verdict;
 mod visitors;
 mod workload;
@@ -51,6 +52,8 @@ fn three_machines_recover_and_lose_no_row() {
     workload::check_setup(&operator);
     workload::await_recovery(&operator);
 
+    let mut guestbook =
+        var("PROFFER_SITE_LAYOUT").ok().map(|layout| guestbook::Guestbook::deploy(&operator, &layout));
     let visitors = Visitors::start(&site);
     let (began, mut verdict) = (Instant::now(), Verdict::default());
     let short = [Round {
@@ -74,6 +77,9 @@ fn three_machines_recover_and_lose_no_row() {
         let full_size = round.run(&site, &operator);
         workload::await_recovery(&operator);
         verdict.add(round.kind, start, full_size, &visitors.take_failures());
+        if let Some(guestbook) = &mut guestbook {
+            guestbook.check_and_sign(&operator);
+        }
     }
     let (served, rows) = visitors.stop();
     workload::check_results(&operator, &rows);
