@@ -1,7 +1,7 @@
 //! What a task reaches within its named network, its loopback ports, and its resolver.
 
+use core::net::{IpAddr, Ipv4Addr};
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
 
 use crate::canonical::{Canonical, Sink};
 use crate::discovery::{PORTS_MAX, is_name};

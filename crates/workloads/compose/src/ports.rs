@@ -1,7 +1,7 @@
 //! `ports`.
 
+use core::net::{IpAddr, Ipv4Addr};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 
 use proffer_marathon::limits::{EDGE_PORTS, NODE_PORTS, PORTS};
@@ -149,11 +149,11 @@ pub(crate) fn mappings(
             if udp || number != service_port {
                 labels.insert(label("PUBLISH"), number.to_string());
             }
-            let mut mapping = json!({"containerPort": target, "servicePort": service_port});
             // A container's port has at most one host port. The proxy reaches it through the network too.
-            if mapped.insert((target, udp)) || udp || mode != Mode::Project {
-                mapping["hostPort"] = 0.into();
-            }
+            let mut mapping = match mapped.insert((target, udp)) || udp || mode != Mode::Project {
+                true => json!({"containerPort": target, "hostPort": 0, "servicePort": service_port}),
+                false => json!({"containerPort": target, "servicePort": service_port}),
+            };
             if udp {
                 mapping["protocol"] = "udp".into();
             }
