@@ -156,3 +156,15 @@ impl AdminClient {
         self.ask_for("check a network", CHECK_TIMEOUT, call).await
     }
 }
+
+/// Whether a network has rules or settings that creating it again for its team would not restore.
+#[doc(hidden)]
+pub fn is_customized(network: &NamedNetwork, all: &[NamedNetwork]) -> bool {
+    let source = format!("network:{}/{}", network.team, network.name);
+    let has_rules =
+        !network.allow.is_empty() || all.iter().flat_map(|it| &it.allow).any(|it| it.from == source);
+    has_rules
+        || network.internal
+        || !network.cni_config.is_empty()
+        || network.roles != [network.team.as_str()]
+}

@@ -101,5 +101,14 @@ async fn each_compose_project_reaches_its_own_database_by_name() {
     let networks = run("network list").await;
     assert!(networks.contains("blog") && !networks.contains("shop"), "{networks}");
     assert_eq!(run("job list -q").await, "blog.backup\n");
+
+    // As the dashboard does.
+    run(&format!("service add {} --project shop --wait", file.display())).await;
+    services
+        .api
+        .ok("DELETE", "/proffer/v1/services/shop?recursive=true&networks=true", serde_json::Value::Null)
+        .await;
+    until("its network is gone", LIMIT, async || (!run("network list").await.contains("shop")).then_some(()))
+        .await;
     ran_on();
 }

@@ -66,6 +66,12 @@ impl Access {
         self.changes(Role::public().as_str()) || self.changes(proffer_types::team::EDGE_ROLE)
     }
 
+    pub(super) fn changes_networks(&self, role: &str) -> bool {
+        Role::new(role).is_ok_and(|role| {
+            proffer_types::Sight::new(self.caller.clone(), self.rights.clone()).check_network(&[role]).is_ok()
+        })
+    }
+
     pub(super) fn changes_all(&self) -> bool {
         self.rights.allow(Action::Launch, Object::Cluster)
     }

@@ -21,6 +21,7 @@ mod pods;
 mod projects;
 mod queue;
 mod records;
+mod removal;
 mod resume;
 pub(crate) mod rollouts;
 mod scale;

@@ -54,13 +54,13 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
 }
 
 /// The project that has created a service or a job.
-fn project_of(spec: &Spec) -> Option<PathId> {
+pub(super) fn project_of(spec: &Spec) -> Option<PathId> {
     PathId::parse(spec.settings().project.as_ref()?, &PathId::root())
         .ok()
         .filter(|group| *group == spec.id().parent())
 }
 
-fn spec_of(job: &proffer_jobs::Entry) -> Option<&Spec> {
+pub(super) fn spec_of(job: &proffer_jobs::Entry) -> Option<&Spec> {
     Some(&job.record.definition.meaning().ok()?.0)
 }
 
@@ -99,19 +99,6 @@ fn loopback_ports(view: &crate::View, service: &proffer_marathon::Service) -> Ve
         ..PortStatus::default()
     };
     service.spec.settings().loopback_ports.iter().map(status).collect()
-}
-
-/// Removes the jobs of the projects that are in `group`, or are that group. Returns a warning for each that stays.
-pub(super) async fn remove_jobs(call: &Call, group: &PathId) -> Vec<String> {
-    let (jobs, mut warnings) = (JobCall::new(call), Vec::new());
-    for job in jobs.visible() {
-        if spec_of(job).and_then(project_of).is_some_and(|it| it == *group || it.is_child_of(group))
-            && let Err(fault) = jobs.remove(job.id(), true).await
-        {
-            warnings.push(format!("job {} is kept: {}", job.id(), fault.text()));
-        }
-    }
-    warnings
 }
 
 /// The loop's own list lacks the volumes of the last seconds.

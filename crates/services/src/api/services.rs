@@ -46,14 +46,7 @@ pub(super) async fn change(call: &Call, method: &str, id: PathId, verb: &[&str])
         ("POST", _, ["rollback"]) => roll_back(call, &id).await,
         ("DELETE", false, []) if groups::find(call, &id).is_err() => call.remove(Kind::Any, id).await,
         ("DELETE", false, []) if call.flag("recursive", false)? => {
-            // No step of a rollout may come between the removal of the services and that of the rollout.
-            let mut rollouts = call.services.rollouts.lock().await;
-            let mut outcome = groups::remove(call, id.clone()).await?;
-            if !call.is_dry_run() {
-                rollouts.forget(&id, &call.access).await?;
-                outcome.warnings.extend(super::projects::remove_jobs(call, &id).await);
-            }
-            Ok(outcome)
+            Box::pin(super::removal::remove(call, id)).await
         }
         ("DELETE", false, []) => {
             Err(Fault::new(409, format!("'{id}' is a group: remove it recursively to stop all its services")))

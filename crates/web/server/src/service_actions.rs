@@ -35,7 +35,7 @@ fn request(form: &ActionForm) -> Result<Request, Problem> {
         Verb::Restart | Verb::Rollback => post()?,
         Verb::Remove => Request::new(
             "DELETE",
-            &format!("{}?force=true&recursive={}", api_path(&form.service)?, form.is_group),
+            &format!("{}?force=true&networks=true&recursive={}", api_path(&form.service)?, form.is_group),
         ),
         Verb::Cancel => Request::new("DELETE", &deployment_path(&form.deployment)?),
     })

@@ -117,15 +117,13 @@ async fn remove_network(
     if let Some(user) = other_user(cluster, group, (team, name)).await? {
         return keep(&format!("{user} uses it"));
     }
-    let source = format!("network:{team}/{name}");
+
     loop {
         let all = cluster.admin.networks().await?;
         let Some(network) = all.iter().find(|it| it.team == team && it.name == name) else {
             return Ok(false);
         };
-        let has_rules =
-            !network.allow.is_empty() || all.iter().flat_map(|it| &it.allow).any(|it| it.from == source);
-        if has_rules || network.internal || !network.cni_config.is_empty() || network.roles != [team] {
+        if proffer_client::networks::is_customized(network, &all) {
             return keep("it has rules or settings that adding the project would not restore");
         } else if network.tasks == 0 {
             cluster.admin.remove_network(&format!("{team}/{name}")).await?;
