@@ -460,7 +460,7 @@ pub struct Secret {
 }
 
 impl Secret {
-    /// The `sealed_with` of a value that a cluster without keys has stored. It is encrypted once there are keys.
+    /// The `sealed_with` of a value that an insecure cluster has stored. Securing the cluster encrypts it.
     pub const UNENCRYPTED: u32 = 0;
 }
 
