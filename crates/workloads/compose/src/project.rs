@@ -280,7 +280,7 @@ fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
     if context.project.apps().any(|app| app["labels"].get(proffer_marathon::labels::LOOPBACK_PORTS).is_some())
     {
         for service in services.values().filter(|it| network::mode(it) == network::Mode::Host) {
-            service.get("network_mode").warn("does not reach the project's loopback ports; remove it, publish the service's ports, and use the other services' names");
+            service.get("network_mode").warn("does not reach the project's loopback ports, and cannot listen below port 1024; remove it, publish the service's ports, and use the other services' names");
         }
     }
 }

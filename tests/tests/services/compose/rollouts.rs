@@ -101,6 +101,11 @@ async fn a_change_that_cannot_succeed_leaves_the_old_service_running() {
     add(0, "new", "64m", false).await;
     assert_eq!(cli.json("service show shop/new").await["running"], 1);
     cli.exits(3, "service show shop/old").await;
+    let broken =
+        write(cli.0, "compose.yaml", "services: {next: {image: 'lib/box:1', network_mode: host, cpus: 99}}");
+    let pruned = cli.0.run(LIMIT, &["service", "add", &broken, "--prune", "--wait", "--timeout", "1s"]).await;
+    assert!(pruned.code != Some(0) && cli.json("service show shop/next").await["running"] == 0, "{pruned:?}");
+    assert_eq!(cli.json("service show shop/new").await["running"], 1);
     cli.exits(0, &format!("agent deactivate {}", cli.exits(0, "-q agent list").await.0.trim())).await;
     assert!(cli.exits(2, "service restart shop/new").await.1.contains("takes no tasks"));
     ran_on();

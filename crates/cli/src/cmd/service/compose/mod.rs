@@ -159,26 +159,28 @@ pub(super) async fn add(
         Some(_) => Box::pin(rollout::run(cluster, project, &steps, survey.ended_rollout, change)).await?,
     };
     all.kept_volumes.extend(kept_volumes);
-    let mut removed = Vec::new();
-    if prune {
+    let waited = if change.wait.wait { wait::wait(cluster, &all, change.wait.timeout).await } else { Ok(0) };
+    let mut removed = orphans.replaced_ids();
+    // Until its successor is healthy, a renamed service is the one that serves.
+    if prune && matches!(waited, Ok(0)) {
         all.kept_volumes.extend(orphans.remove_rest(cluster).await?);
         removed = orphans.ids();
     }
     all.kept_volumes
         .retain(|name| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it)));
-    report(cluster, project, all, removed, change.wait, out).await
+    report(cluster, project, all, removed, waited, change.wait, out).await
 }
 
-/// Waits if that is wanted, and prints the result with the addresses that work by then.
+/// Prints the result with the addresses that work by now.
 async fn report(
     cluster: &Cluster,
     project: &Project,
     mut all: Changed,
     removed: Vec<String>,
+    waited: Result<u8, Failure>,
     args: WaitArgs,
     out: &Out,
 ) -> Result<u8, Failure> {
-    let waited = if args.wait { wait::wait(cluster, &all, args.timeout).await } else { Ok(0) };
     let ports = match ports(cluster, project, &mut all.warnings).await {
         Err(_) if waited.is_err() => Vec::new(),
         other => other?,

@@ -130,6 +130,10 @@ impl Orphans {
         self.services.iter().map(PathId::to_string).chain(self.jobs.iter().cloned()).collect()
     }
 
+    pub(super) fn replaced_ids(&self) -> Vec<String> {
+        self.replaced.keys().map(PathId::to_string).collect()
+    }
+
     /// The parameters with which a dry run assumes [`remove_replaced`](Self::remove_replaced).
     pub(super) fn query(&self) -> String {
         self.replaced.keys().flat_map(|id| ["&remove=", id.as_str()]).collect()
