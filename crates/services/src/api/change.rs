@@ -143,7 +143,7 @@ pub(super) struct Target {
     named: Vec<PathId>,
     warnings: Vec<String>,
     /// Why it would disable a route or a service that is serving.
-    outage: Option<String>,
+    pub outage: Option<String>,
 }
 
 /// Applies `edit` to a copy of the tree, and checks the result.
@@ -181,18 +181,20 @@ pub(super) fn target(
     warnings.extend(volumes::other_writers(old, &tree, access));
     let (of_routes, outage) = view.edge.preview(&tree, &view.desired, &view.actual);
     warnings.extend(of_routes);
-    let outage = outage.or_else(|| stranded(view, &tree));
+    // Marathon's clients expect such a change to be accepted.
+    warnings.extend(stranded(view, &tree, false));
+    let outage = outage.or_else(|| Some(stranded(view, &tree, true)? + ", or use --force"));
     Ok(Target { tree, named, warnings, outage })
 }
 
-/// Why a project's service would stop on an agent that cannot start its successor.
-fn stranded(view: &View, tree: &Tree) -> Option<String> {
+/// Why a service would stop on an agent that cannot start its successor.
+fn stranded(view: &View, tree: &Tree, in_project: bool) -> Option<String> {
     tree.changed_since(view.desired.tree()).iter().find_map(|id| {
-let (old, new) = (view.desired.tree().get(id)?, tree.get(id).filter(|it| it.spec.settings().project.is_some())?);
+let (old, new) = (view.desired.tree().get(id)?, tree.get(id).filter(|it| it.spec.settings().project.is_some() == in_project)?);
 let restarts = old.last_config_change_at != new.last_config_change_at && new.spec.instances() > 0;
 let mut agents = super::rollouts::running(view, old).filter_map(|it| view.actual.agent(it.agent));
 let host = &agents.find(|it| it.draining || it.closed).filter(|_| restarts && old.spec.has_own_data() && new.spec.has_own_data())?.host;
-Some(format!("{id} would stop and not start again, because its data is on {host}, which takes no tasks: end its maintenance, run `proffer volume move`, or use --force")) })
+Some(format!("{id} would stop and not start again, because its data is on {host}, which takes no tasks: end its maintenance, or run `proffer volume move`")) })
 }
 
 /// Why an instance would not fit even on an empty cluster.

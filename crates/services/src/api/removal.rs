@@ -18,9 +18,10 @@ use crate::Services;
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn remove(call: &Call, group: PathId) -> Result<Outcome, Fault> {
-    let (jobs, takes_networks) = (JobCall::new(call), call.flag("networks", false)?);
+    let takes_networks = call.flag("networks", false)?;
     // No step of a rollout may come between the removal of the services and that of the rollout.
     let mut rollouts = call.services.rollouts.lock().await;
+    let jobs = JobCall::new(call);
     let mut outcome = super::groups::remove(call, group.clone()).await?;
     let is_inside = |spec| project_of(spec).is_some_and(|it| it == group || it.is_child_of(&group));
     let ids = jobs.visible().filter(|job| spec_of(job).is_some_and(is_inside)).map(|job| job.id());

@@ -140,8 +140,9 @@ pub(super) async fn submit(call: &Call, group: PathId, role: &Role) -> Reply {
     let request: RolloutRequest =
         serde_json::from_value(call.body()?).map_err(|error| Fault::new(400, error))?;
     authorize(call, &group, role, &request)?;
-    let digest =
-        proffer_types::text::hex(&proffer_types::canonical::digest(&json!(request.steps).to_string()));
+    let digest = proffer_types::text::hex(&proffer_types::canonical::digest(
+        &json!([request.steps, request.optional]).to_string(),
+    ));
     let since = call.parameter("since").and_then(|text| text.parse().ok()).unwrap_or(u64::MAX);
     let mut writer = call.services.rollouts.lock().await;
     let last = call.services.rollouts.record(&group);
@@ -170,11 +171,9 @@ pub(super) async fn submit(call: &Call, group: PathId, role: &Role) -> Reply {
 /// The steps run with the daemon's rights, so the caller must be allowed each definition, even one that is deployed already.
 fn authorize(call: &Call, group: &PathId, role: &Role, request: &RolloutRequest) -> Result<(), Fault> {
     let mut apps = BTreeMap::new();
-    let check = |spec: &Spec| match spec.id().parent() == *group && spec.role() == role.as_str() {
-        true => Ok(()),
-        false => {
-            Err(Fault::rule("/id", format!("{} must be in the group {group} and the role {role}", spec.id())))
-        }
+    let check = |spec: &Spec| match spec.id().parent() == *group {
+        true => call.access.require(spec.role()),
+        false => Err(Fault::rule("/id", format!("{} must be in the group {group}", spec.id()))),
     };
     for step in &request.steps {
         match step {
@@ -199,14 +198,18 @@ fn authorize(call: &Call, group: &PathId, role: &Role, request: &RolloutRequest)
             }
         }
     }
-    super::change::target(&call.view, call.now, &call.access, |draft| {
+    let target = super::change::target(&call.view, call.now, &call.access, |draft| {
         for id in request.suspend.keys().chain(request.remove.keys()) {
             check(&draft.existing(Kind::Any, id)?.spec)?;
         }
         request.remove.keys().for_each(|id| _ = draft.edit.remove(id));
         apps.into_values().try_for_each(|it| draft.put(it))
-    })
-    .map(drop)
+    })?;
+    // Otherwise the step would be refused only after the migration.
+    match target.outage {
+        Some(why) if !call.flag("force", false)? => Err(Fault::rule("/labels", why)),
+        _ => Ok(()),
+    }
 }
 
 /// Advances the active rollouts. Returns if their stored state is no longer known.
