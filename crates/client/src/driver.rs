@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use proffer_types::Role;
 use proffer_types::command::Ack;
+use proffer_types::demand::{Demand, QueueEntry};
 use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::scheduler::v1::scheduler_service_client::SchedulerServiceClient;
 use proffer_wire::{from_proto, to_proto};
@@ -23,6 +25,7 @@ use crate::credentials::{self, Credentials};
 use crate::failure::{call_failure, failure};
 use crate::leader::{Connections, Leader};
 use crate::scheduler::Identity;
+use crate::tags::Tags;
 
 /// Events queued for a slow author; above this nothing more is read from the master, who then cuts the stream.
 const BACKLOG_MAX: usize = 1_024;
@@ -36,6 +39,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) enum Command {
     /// A call, and where its answer goes.
     Call(Request, oneshot::Sender<Result<Reply, CallError>>),
+    SetQueue(Role, Option<Demand>, Vec<QueueEntry>, oneshot::Sender<Result<Reply, CallError>>),
     /// A status was dealt with.
     Handed(Ack),
     /// Close the session without a teardown.
@@ -83,6 +87,7 @@ pub(crate) struct Driver {
     /// Instead of this process's.
     credentials: Option<Credentials>,
     pub(crate) addresses: Addresses,
+    pub(crate) tags: Tags,
     streams: mpsc::Receiver<StreamItem>,
     streams_in: mpsc::Sender<StreamItem>,
     replies: mpsc::UnboundedReceiver<CallEnd>,
@@ -121,6 +126,7 @@ impl Driver {
             for_calls: None,
             credentials,
             addresses: Addresses::default(),
+            tags: Tags::default(),
             streams,
             streams_in,
             replies,
@@ -205,7 +211,11 @@ impl Driver {
     fn on_command(&mut self, command: Command) {
         let now = self.now();
         match command {
+            Command::SetQueue(role, demand, queue, answer) => {
+                self.waiting.insert(self.core.set_queue(now, role, demand, queue), answer);
+            }
             Command::Call(request, answer) => {
+                self.tags.forget_answered(&request);
                 let ticket = self.core.call(now, request);
                 self.waiting.insert(ticket, answer);
             }
@@ -234,13 +244,14 @@ impl Driver {
                     tracing::debug!(%master, "subscribing");
                     let (credentials, out) = (self.credentials.clone(), self.streams_in.clone());
                     let (addresses, connections) = (self.addresses.clone(), self.for_events.clone());
+                    let tags = self.tags.clone();
                     let reader = tokio::spawn(async move {
                         let stream = async {
                             let credentials = channel::credentials_for(credentials.as_ref())?;
                             let channel = connections.connect(&master, credentials.as_ref()).await;
                             let channel =
                                 channel.map_err(|error| Failure::Transport(channel::reason(&error)))?;
-                            read(dial, &master, channel, &subscribe, &addresses, &out).await
+                            read(dial, &master, channel, &subscribe, &addresses, &tags, &out).await
                         };
                         let end = stream
                             .await
@@ -289,7 +300,7 @@ impl Driver {
     }
 
     fn send(&mut self, dial: DialId, master: &str, ticket: Ticket, header: Header, request: Arc<Request>) {
-        let replies = self.replies_in.clone();
+        let (replies, queue) = (self.replies_in.clone(), self.core.queue_of(ticket));
         let channel = match self.channels.get(master) {
             Some(channel) => Ok(channel.clone()),
             None => channel::credentials_for(self.credentials.as_ref()).and_then(|credentials| {
@@ -302,7 +313,9 @@ impl Driver {
                 self.channels.insert(master.to_owned(), channel.clone());
                 tokio::spawn(async move {
                     let result =
-                        match tokio::time::timeout(CALL_TIMEOUT, call(channel, header, &request)).await {
+                        match tokio::time::timeout(CALL_TIMEOUT, call(channel, header, &request, &queue))
+                            .await
+                        {
                             Ok(result) => result.map_err(|status| call_failure(&status, &request)),
                             Err(_) => Err(Failure::Transport(format!("no response within {CALL_TIMEOUT:?}"))),
                         };
@@ -334,6 +347,7 @@ async fn read(
     channel: Channel,
     subscribe: &Subscribe,
     addresses: &Addresses,
+    tags: &Tags,
     out: &mpsc::Sender<StreamItem>,
 ) -> Result<(), Failure> {
     let mut client = SchedulerServiceClient::new(channel).max_decoding_message_size(RECEIVE_BYTES_MAX);
@@ -347,6 +361,7 @@ async fn read(
         let told =
             told.map_err(|error| Failure::Transport(format!("{master} sent a malformed event: {error}")))?;
         told.iter().for_each(|event| addresses.learn(event));
+        told.iter().for_each(|event| tags.learn(event));
         let heard = told.into_iter().filter_map(convert::heard).collect();
         if out.send((dial, Ok(heard))).await.is_err() {
             return Ok(());
@@ -355,7 +370,12 @@ async fn read(
     Ok(())
 }
 
-async fn call(channel: Channel, header: Header, request: &Request) -> Result<Reply, tonic::Status> {
+async fn call(
+    channel: Channel,
+    header: Header,
+    request: &Request,
+    queue: &[QueueEntry],
+) -> Result<Reply, tonic::Status> {
     let mut client = SchedulerServiceClient::new(channel).max_decoding_message_size(RECEIVE_BYTES_MAX);
     let id = convert::call_id(header);
     let unlogged = Reply::Done { index: 0 };
@@ -377,9 +397,10 @@ async fn call(channel: Channel, header: Header, request: &Request) -> Result<Rep
             client.suppress(to_proto::suppress(&id, roles)).await.map(|_| unlogged)?
         }
         Request::Revive(roles) => client.revive(to_proto::revive(&id, roles)).await.map(|_| unlogged)?,
-        Request::SetDemand { role, demand } => {
-            client.set_demand(to_proto::set_demand(&id, role, demand.as_ref())).await.map(|_| unlogged)?
-        }
+        Request::SetDemand { role, demand } => client
+            .set_demand(to_proto::set_demand(&id, role, demand.as_ref(), queue))
+            .await
+            .map(|_| unlogged)?,
         Request::Kill { task, grace_ms } => {
             let response = client.kill(to_proto::kill(&id, task, *grace_ms)).await?.into_inner();
             Reply::Done { index: response.index }

@@ -39,6 +39,7 @@ mod driver;
 pub mod errand;
 pub mod events;
 pub mod executor;
+mod tags;
 /// Why something is as it is.
 pub mod explain {
     pub use proffer_wire::admin::v1::explain_request::Subject as ExplainSubject;
@@ -77,7 +78,7 @@ pub use events::EventReader;
 pub use logs::{LogReader, LogRequest};
 pub use proffer_types::claim::Conversion;
 pub use proffer_types::constraint::Constraint;
-pub use proffer_types::demand::{Demand, Shape};
+pub use proffer_types::demand::{Demand, Purpose, QueueEntry, Shape};
 pub use proffer_types::discovery::{Discovery, Endpoint, NamedPort, Vip};
 pub use proffer_types::extensible::{ContainerOptions, Permission, TaskDefinition, TaskStatus};
 pub use proffer_types::host_access::HostAccess;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use proffer_types::command::Ack;
-use proffer_types::demand::Demand;
+use proffer_types::demand::{Demand, DemandError, QueueEntry};
 use proffer_types::limits::OPEN_CALLS_MAX;
 use proffer_types::resources::Attribution;
 use proffer_types::{
@@ -180,6 +180,7 @@ impl Scheduler {
         let driver = Driver::new(core, commands_in, events_out, identity_out, masters, given);
         let leader = driver.leader.clone();
         let admin = admin.following_leader(leader.clone());
+        let tags = driver.tags.clone();
         let (addresses, generation) = (driver.addresses.clone(), Arc::clone(&driver.generation));
         tokio::spawn(driver.run());
 
@@ -190,6 +191,7 @@ impl Scheduler {
             leader,
             admin,
             addresses,
+            tags,
         };
         let stream = EventStream {
             events,
@@ -224,6 +226,7 @@ pub struct Handle {
     pub(crate) leader: watch::Receiver<Option<Leader>>,
     /// For what is done in running tasks.
     pub(crate) admin: AdminClient,
+    pub(crate) tags: crate::tags::Tags,
     pub(crate) addresses: crate::addresses::Addresses,
 }
 
@@ -315,8 +318,22 @@ impl Handle {
     /// The SDK states what is left again after each reconnect. Masters before version 0.3 ignore the demand, so check
     /// each offer all the same.
     pub async fn set_demand(&self, role: &Role, demand: Option<Demand>) -> Result<(), CallError> {
+        self.set_queue(role, demand, Vec::new()).await
+    }
+
+    /// As [`set_demand`](Self::set_demand), with further demands that are served in order after it. Pass `Some(Demand::default())`
+    /// to get only the queue's offers. [`offer_tag`](Self::offer_tag) tells which entry an offer is for.
+    ///
+    /// After a reconnect the SDK repeats the last queue, so state it again after each launch. Masters before version 0.5 ignore it.
+    pub async fn set_queue(
+        &self,
+        role: &Role,
+        demand: Option<Demand>,
+        queue: Vec<QueueEntry>,
+    ) -> Result<(), CallError> {
         demand.iter().try_for_each(check_demand)?;
-        match self.call(Request::SetDemand { role: role.clone(), demand }).await {
+        QueueEntry::validate(&queue).map_err(|error| invalid("queue: ", &error))?;
+        match self.ask(|answer| Command::SetQueue(role.clone(), demand, queue, answer)).await {
             Err(CallError::Refused(refused)) if refused.kind == RefusedKind::Unimplemented => Ok(()),
             result => result.map(drop),
         }
@@ -377,9 +394,16 @@ impl Handle {
     }
 
     pub(crate) async fn call(&self, request: Request) -> Result<Reply, CallError> {
+        self.ask(|answer| Command::Call(request, answer)).await
+    }
+
+    async fn ask(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<Reply, CallError>>) -> Command,
+    ) -> Result<Reply, CallError> {
         let (answer, reply) = oneshot::channel();
         let gone = || CallError::Ended(Ended::Closed);
-        self.commands.send(Command::Call(request, answer)).await.map_err(|_| gone())?;
+        self.commands.send(command(answer)).await.map_err(|_| gone())?;
         reply.await.unwrap_or_else(|_| Err(gone()))
     }
 }
@@ -506,11 +530,15 @@ impl EventStream {
 
 /// Refuses what the leader would refuse, because the core keeps a demand and states it again.
 fn check_demand(demand: &Demand) -> Result<(), Refused> {
-    demand.validate().map_err(|error| Refused {
+    demand.validate().map_err(|error| invalid("demand.", &error))
+}
+
+fn invalid(prefix: &str, error: &DemandError) -> Refused {
+    Refused {
         kind: RefusedKind::Invalid,
         reason: ErrorReason::InvalidField.into(),
-        message: format!("demand.{error}"),
-    })
+        message: format!("{prefix}{error}"),
+    }
 }
 
 fn milliseconds(duration: Duration) -> u64 {

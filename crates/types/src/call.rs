@@ -84,8 +84,13 @@ pub enum Call {
     Suppress { call: CallId, roles: Vec<Role> },
     /// Resume offers in these roles (empty: all) and clear their filters. Not logged either.
     Revive { call: CallId, roles: Vec<Role> },
-    /// Replace the demand in a role; `None` withdraws it. Not logged either.
-    SetDemand { call: CallId, role: Role, demand: Option<crate::demand::Demand> },
+    /// Replace the demand and the queue in a role; `None` withdraws it. Not logged either.
+    SetDemand {
+        call: CallId,
+        role: Role,
+        demand: Option<crate::demand::Demand>,
+        queue: Vec<crate::demand::QueueEntry>,
+    },
     /// End a task.
     Kill {
         call: CallId,

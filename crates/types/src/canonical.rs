@@ -408,6 +408,9 @@ impl Canonical for TaskSpec {
         if let Some(network) = self.options.network.as_deref() {
             (153u8, network).encode(out);
         }
+        if self.lifetime != crate::record::Lifetime::Unknown {
+            (154u8, self.lifetime as u8).encode(out);
+        }
     }
 }
 

@@ -45,6 +45,62 @@ pub struct Shape {
     pub avoid: BTreeSet<AgentId>,
 }
 
+/// One of several demands in a role. Each gets its own offers, and one that does not fit has room held for it.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct QueueEntry {
+    /// Names it in its offers, and from one statement of the queue to the next. Not 0. Entries with the same tag must be interchangeable.
+    pub tag: u64,
+    pub demand: Demand,
+    /// The most that `max_completion_ms` and `kill_grace_ms` of a task add up to. With a limit, it can use room that is held for later.
+    pub time_limit_ms: Option<u64>,
+    pub purpose: Purpose,
+}
+
+/// What an entry of a queue is for. Earlier variants take precedence.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub enum Purpose {
+    /// As [`Self::Service`], for instances that were lost. Room is held for all of them, whatever their role's share.
+    Replacement,
+    /// It gets no offers, and only holds room for the role's ordinary offers. Those then ignore the holds of batch work.
+    Service,
+    /// Tasks that end.
+    #[default]
+    Batch,
+}
+
+impl QueueEntry {
+    /// Batch work without a time limit.
+    pub fn new(tag: u64, demand: Demand) -> Self {
+        Self { tag, demand, time_limit_ms: None, purpose: Purpose::Batch }
+    }
+
+    /// Checks a queue, which as a whole has the limits of one demand.
+    pub fn validate(queue: &[Self]) -> Result<(), DemandError> {
+        at_most("entries", queue.len(), SHAPES_MAX)?;
+        for (at, entry) in queue.iter().enumerate() {
+            let shapes = &entry.demand.shapes;
+            let reason = if entry.tag == 0 {
+                "must have a tag other than 0"
+            } else if entry.is_revocable()
+                && shapes.iter().any(|it| it.ports > 0 || !it.resources.without_revocable().is_empty())
+            {
+                "cannot mix revocable resources with others"
+            } else {
+                continue;
+            };
+            return Err(DemandError { field: format!("entry {at}"), reason: reason.into() });
+        }
+        validate(&Vec::from_iter(queue.iter().flat_map(|entry| &entry.demand.shapes)))
+    }
+
+    /// Whether it asks for revocable resources.
+    pub fn is_revocable(&self) -> bool {
+        self.demand.shapes.iter().any(|shape| shape.resources.has_revocable())
+    }
+}
+
 /// Why a demand is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{field}: {reason}")]
@@ -73,32 +129,35 @@ fn at_most(what: &str, count: usize, most: usize) -> Result<(), DemandError> {
 impl Demand {
     /// Checks the limits, and that each shape needs some amount.
     pub fn validate(&self) -> Result<(), DemandError> {
-        let shapes = &self.shapes;
-        check_sizes(shapes.len(), shapes.iter().map(|shape| shape.constraints.len()).sum())?;
-        at_most("avoided agents", shapes.iter().map(|shape| shape.avoid.len()).sum(), AVOIDED_MAX)?;
-        #[allow(
-            clippy::mutable_key_type,
-            reason = "the order of constraints ignores the cache of their expressions"
-        )]
-        let patterns: BTreeSet<&Constraint> = (shapes.iter().flat_map(|shape| &shape.constraints))
-            .filter(|constraint| matches!(constraint.operator(), Operator::Like | Operator::Unlike))
-            .collect();
-        at_most("regular expressions", patterns.len(), PATTERNS_MAX)?;
-        for (at, shape) in shapes.iter().enumerate() {
-            let has_amount = |entry: &Entry| entry.quantities.amounts().next().is_some();
-            let (field, reason) = if !shape.resources.entries().iter().any(has_amount) {
-                ("resources", "must have an amount, such as cpus or mem".into())
-            } else if shape.count > COUNT_MAX {
-                ("count", format!("must be at most {COUNT_MAX}"))
-            } else if shape.ports > u16::MAX.into() {
-                ("ports", format!("must be at most {}", u16::MAX))
-            } else {
-                continue;
-            };
-            return Err(DemandError { field: format!("shapes[{at}].{field}"), reason });
-        }
-        Ok(())
+        validate(&Vec::from_iter(&self.shapes))
     }
+}
+
+fn validate(shapes: &[&Shape]) -> Result<(), DemandError> {
+    check_sizes(shapes.len(), shapes.iter().map(|shape| shape.constraints.len()).sum())?;
+    at_most("avoided agents", shapes.iter().map(|shape| shape.avoid.len()).sum(), AVOIDED_MAX)?;
+    #[allow(
+        clippy::mutable_key_type,
+        reason = "the order of constraints ignores the cache of their expressions"
+    )]
+    let patterns: BTreeSet<&Constraint> = (shapes.iter().flat_map(|shape| &shape.constraints))
+        .filter(|constraint| matches!(constraint.operator(), Operator::Like | Operator::Unlike))
+        .collect();
+    at_most("regular expressions", patterns.len(), PATTERNS_MAX)?;
+    for (at, shape) in shapes.iter().enumerate() {
+        let has_amount = |entry: &Entry| entry.quantities.amounts().next().is_some();
+        let (field, reason) = if !shape.resources.entries().iter().any(has_amount) {
+            ("resources", "must have an amount, such as cpus or mem".into())
+        } else if shape.count > COUNT_MAX {
+            ("count", format!("must be at most {COUNT_MAX}"))
+        } else if shape.ports > u16::MAX.into() {
+            ("ports", format!("must be at most {}", u16::MAX))
+        } else {
+            continue;
+        };
+        return Err(DemandError { field: format!("shapes[{at}].{field}"), reason });
+    }
+    Ok(())
 }
 
 impl Shape {

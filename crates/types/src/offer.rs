@@ -12,4 +12,17 @@ pub struct Offer {
     pub resources: Resources,
     /// When the agent will be without tasks, if that is planned.
     pub unavailability: Option<Unavailability>,
+    pub allotment: Option<Box<Allotment>>,
+}
+
+/// The entry of a queue that an offer is for. Times are cluster time, and `u64::MAX` is never.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Allotment {
+    pub tag: u64,
+    /// Positions of shapes, each with a number of instances.
+    pub instances: Vec<(u32, u32)>,
+    /// When the tasks would reach the entry's time limit.
+    pub ends_ms: u64,
+    /// When they must have ended, because a held request needs the room.
+    pub deadline_ms: u64,
 }

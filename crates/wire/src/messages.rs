@@ -133,6 +133,8 @@ pub struct Unavailability {
 /// An offer with the properties of its agent that matter for placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HostOffer {
+    /// The entry of the queue that it is for, or 0.
+    pub tag: u64,
     pub id: OfferId,
     /// The agent that has the resources.
     pub agent: AgentId,

@@ -6,7 +6,7 @@ use proffer_broker::Demands;
 use proffer_registry::{Registry, RoleUsage, amounts};
 use proffer_types::access::machine_name;
 use proffer_types::demand::Shape;
-use proffer_types::{Agent, AgentId, Role};
+use proffer_types::{Agent, AgentId, Resources, Role};
 
 use super::config::Limits;
 use super::decide::Goal;
@@ -16,13 +16,15 @@ use super::fleet::Fleet;
 const UNMET_MS: u64 = 5_000;
 /// Shapes that are compared with all agents at each check.
 const SHAPES_MAX: usize = 64;
+/// Of those, the most that one gang may use.
+const GANG_SHAPES_MAX: usize = 16;
 
 /// What the cluster lacks, and what it can do without.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Load {
     size: usize,
     /// How many more machines would hold the unmet demand.
-    missing: usize,
+    pub(super) missing: usize,
     /// Whether waiting tasks could use one of the provider's machines.
     is_wanted: bool,
     /// The agents without tasks whose machines could be deleted, each with the number of its last order. That reveals tasks that
@@ -36,27 +38,55 @@ impl Load {
         let serving = || registry.agents().filter(|agent| agent.takes_tasks());
         let own = || serving().filter(|agent| fleet.number(machine_name(&agent.info.hostname)).is_some());
         let model = own().last();
-        let shapes = demands.values().flatten().flat_map(|(role, demand)| {
-            let shapes = demand.shapes.iter().filter(|shape| shape.count > 0 && shape.agent.is_none());
-            shapes.map(move |shape| (role, shape))
-        });
+        let mut all = Vec::from_iter(
+            demands.values().flatten().flat_map(|(role, all)| all.iter().map(move |it| (role, it))).flat_map(
+                |(role, demand)| {
+                    demand
+                        .shapes
+                        .chunks(if demand.gang { usize::MAX } else { 1 })
+                        .map(move |shapes| (role, shapes, demand.gang))
+                },
+            ),
+        );
+        all.retain(|(_, shapes, _)| shapes.iter().any(|shape| shape.count > 0 && shape.agent.is_none()));
         // Teams take turns, so that the shapes of one cannot hide those of another.
-        let (mut turns, mut shapes) = (BTreeMap::<&str, usize>::new(), Vec::from_iter(shapes));
-        shapes.sort_by_cached_key(|(role, _)| {
-            *turns.entry(role.team()).and_modify(|turn| *turn += 1).or_default()
+        let mut turns = BTreeMap::<&str, usize>::new();
+        all.sort_by_cached_key(|(role, shapes, _)| {
+            *turns.entry(role.team()).and_modify(|turn| *turn += shapes.len()).or_default()
         });
-        let mut usage = None;
-        let (mut missing, mut is_wanted) = (0_u64, false);
-        for (role, shape) in shapes.into_iter().take(SHAPES_MAX) {
-            let count = within_limits(registry, &mut usage, role, shape);
-            if count == 0 {
+        let mut free = Vec::from_iter(
+            serving().filter(|_| !all.is_empty()).filter_map(|agent| Some((agent, agent.free()?))),
+        );
+        let (mut usage, mut budget, mut missing, mut is_wanted) = (None, SHAPES_MAX, 0_u64, false);
+        for (role, shapes, is_gang) in all {
+            let (before, shapes) = (usage.clone(), &shapes[..shapes.len().min(budget).min(GANG_SHAPES_MAX)]);
+            if shapes.is_empty() {
+                break;
+            }
+            budget -= shapes.len();
+            let counts = Vec::from_iter(
+                shapes.iter().map(|shape| (shape, within_limits(registry, &mut usage, role, shape))),
+            );
+            // No machine helps a gang that exceeds its limit.
+            if is_gang && counts.iter().any(|(shape, count)| *count < shape.count.into()) {
+                usage = before;
                 continue;
             }
-            let room = serving().map(|agent| free_room(shape, role, agent)).fold(0, u64::saturating_add);
-            let unmet = count.saturating_sub(room);
-            let each = model.map_or(u64::MAX, |model| new_room(shape, role, model));
-            is_wanted |= each > 0;
-            missing = missing.saturating_add(if each > 0 { unmet.div_ceil(each) } else { 0 });
+            for (shape, count) in counts.into_iter().filter(|(_, count)| *count > 0) {
+                let unmet = free
+                    .iter_mut()
+                    .fold(count, |unmet, (agent, free)| unmet - take_room(shape, unmet, role, agent, free));
+                let each = model.map_or(u64::MAX, |model| new_room(shape, role, model));
+                is_wanted |= each > 0;
+                missing = missing.saturating_add(if each > 0 { unmet.div_ceil(each) } else { 0 });
+                // Later shapes can use the rest of the last new machine.
+                if let Some((model, last @ 1..)) = model.zip(unmet.checked_rem(each)) {
+                    let mut rest = model.info.resources.clone();
+                    free.extend(
+                        (take_room(shape, last, role, model, &mut rest) == last).then_some((model, rest)),
+                    );
+                }
+            }
         }
         let is_idle = |agent: &&Agent| {
             let machine = machine_name(&agent.info.hostname);
@@ -97,12 +127,14 @@ fn within_limits(
     count
 }
 
-/// How many instances fit on an agent now.
-fn free_room(shape: &Shape, role: &Role, agent: &Agent) -> u64 {
-    let free = agent
-        .free()
-        .filter(|_| shape.allows(agent.id, &agent.info.hostname, &agent.info.published_attributes()));
-    free.map_or(0, |free| shape.fits(&free.available_to(role)))
+/// Takes up to `most` instances out of what is free on an agent, and returns how many.
+fn take_room(shape: &Shape, most: u64, role: &Role, agent: &Agent, free: &mut Resources) -> u64 {
+    if most == 0 || !shape.allows(agent.id, &agent.info.hostname, &agent.info.published_attributes()) {
+        return 0;
+    }
+    let usable = free.available_to(role);
+    let count = shape.fits(&usable).min(most);
+    shape.draw(&usable, count).and_then(|drawn| free.sub(&drawn).ok()).map_or(0, |()| count)
 }
 
 /// How many would fit on a new machine like `model`.

@@ -529,3 +529,20 @@ fn no_history_deletes_data_or_busy_machines_and_each_converges() {
         assert!(seen.contains_key(case), "no history had the case `{case}`: {seen:?}");
     }
 }
+
+#[test]
+fn the_shapes_of_a_gang_do_not_count_the_same_free_room() {
+    use proffer_types::demand::{Demand, Shape};
+    let mut world = World::new(1);
+    world.start(Goal { target: Some(1), ..Goal::default() });
+    while world.cloud.is_empty() {
+        world.advance();
+    }
+    world.connect(&world.cloud.keys().next().unwrap().clone());
+    for (size, missing) in [("cpus:8", 2), ("cpus:4", 1), ("cpus:2", 0)] {
+        let gang =
+            Demand { shapes: [1, 2].map(|count| Shape::new(resources(size), count)).into(), gang: true };
+        let demands = [(proffer_types::FrameworkId(1), [(Role::star(), vec![gang])].into())].into();
+        assert_eq!(Load::of(&world.registry, &world.fleet(), &demands).missing, missing, "{size}");
+    }
+}

@@ -47,7 +47,14 @@ pub(super) fn call_of(header: &Header, request: &Request) -> Call {
         },
         Request::Suppress(roles) => Call::Suppress { call, roles },
         Request::Revive(roles) => Call::Revive { call, roles },
-        Request::SetDemand { role, demand } => Call::SetDemand { call, role, demand },
+        Request::SetDemand { role, demand } => {
+            // Some frameworks ask for everything twice, so that the offers of queues meet every fault.
+            let again = demand
+                .iter()
+                .filter(|it| call.framework.0 % 2 == 0 && !it.gang)
+                .map(|it| proffer_types::demand::QueueEntry::new(1, it.clone()));
+            Call::SetDemand { call, role, queue: again.filter(|it| !it.is_revocable()).collect(), demand }
+        }
         Request::Kill { task, grace_ms } => Call::Kill { call, task, grace_ms },
         Request::ShutdownExecutor { agent, executor } => Call::ShutdownExecutor { call, agent, executor },
         Request::SendMessage { agent, executor, data } => {

@@ -4,9 +4,10 @@
 //! framework gets no offers that ignore its demand in between.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use proffer_types::command::Operation;
-use proffer_types::demand::{Demand, Shape};
+use proffer_types::demand::{Demand, QueueEntry, Shape};
 use proffer_types::{Resources, Role};
 
 use super::{Core, Request, Ticket};
@@ -15,13 +16,23 @@ use super::{Core, Request, Ticket};
 #[derive(Clone, Debug, Default)]
 pub(super) struct Demands {
     pub(super) by_role: BTreeMap<Role, Option<Demand>>,
+    pub(super) queues: BTreeMap<Role, Arc<[QueueEntry]>>,
     /// Calls below this ticket were made before the current subscription.
     resumed_at: Ticket,
 }
 
 impl Demands {
+    pub(super) fn queue_for(&self, request: &Request) -> Arc<[QueueEntry]> {
+        let Request::SetDemand { role, .. } = request else { return Arc::default() };
+        self.queues.get(role).cloned().unwrap_or_default()
+    }
+
     /// Subtracts launched tasks, as the leader does: a group is one instance, and shapes are matched by their amounts.
     pub(super) fn launched<T, E>(&mut self, role: &Role, operation: &Operation, outcomes: &[Result<T, E>]) {
+        // The launch may be the queue's, and the framework states both again after it.
+        if self.queues.get(role).is_some_and(|queue| !queue.is_empty()) {
+            return;
+        }
         let Some(Some(demand)) = self.by_role.get_mut(role) else { return };
         let launched = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         let (each, instances) = match operation {
@@ -54,6 +65,21 @@ fn amounts<'a>(all: impl IntoIterator<Item = &'a Resources>) -> BTreeMap<&'a str
 }
 
 impl Core {
+    pub(crate) fn set_queue(
+        &mut self,
+        now: u64,
+        role: Role,
+        demand: Option<Demand>,
+        queue: Vec<QueueEntry>,
+    ) -> Ticket {
+        self.demands.queues.insert(role.clone(), queue.into());
+        self.call(now, Request::SetDemand { role, demand })
+    }
+
+    pub(crate) fn queue_of(&self, ticket: Ticket) -> Arc<[QueueEntry]> {
+        self.open.get(&ticket).map(|call| Arc::clone(&call.queue)).unwrap_or_default()
+    }
+
     /// States this demand with the first subscription.
     #[must_use]
     pub fn with_demand(mut self, demand: BTreeMap<Role, Demand>) -> Self {
@@ -79,8 +105,18 @@ impl Core {
     pub(super) fn continue_restating(&mut self, now: u64, ticket: Ticket, request: &Request, own: bool) {
         match request {
             // Also if it was refused, as by a master that does not know the call.
-            Request::SetDemand { role, .. } if own && !self.suppressed.contains(role) => {
-                self.open_call(now, Request::Revive(vec![role.clone()]), true);
+            Request::SetDemand { .. } if own => {
+                // All roles at once, or the first would take the room that was held for the others.
+                let is_last = !self.open.iter().any(|(other, call)| {
+                    *other != ticket && call.own && matches!(*call.request, Request::SetDemand { .. })
+                });
+                let is_due = |role: &&Role| {
+                    is_last && !self.suppressed.contains(role) && self.config.info.roles.contains(role)
+                };
+                let roles = Vec::from_iter(self.demands.by_role.keys().filter(is_due).cloned());
+                if !roles.is_empty() {
+                    self.open_call(now, Request::Revive(roles), true);
+                }
             }
             // An earlier leader may have committed it, so that this one has not subtracted its tasks.
             Request::Accept { .. } | Request::AcceptPlans { .. } if ticket < self.demands.resumed_at => {
@@ -93,7 +129,6 @@ impl Core {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
 
     use proffer_types::LaunchId;
     use proffer_types::command::Launch;

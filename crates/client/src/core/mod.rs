@@ -78,6 +78,8 @@ enum Stage {
 
 #[derive(Clone, Debug)]
 struct OpenCall {
+    /// Of a SetDemand, whose released type has no field for it.
+    queue: Arc<[proffer_types::demand::QueueEntry]>,
     seq: u64,
     request: Arc<Request>,
     stage: Stage,
@@ -571,8 +573,11 @@ impl Core {
         let place = |offers: &[OfferId]| offers.first().and_then(|id| self.offers.get(id)).cloned();
         let places = request.accepted_offers().into_iter().map(place).collect();
         self.acking |= own && matches!(request, Request::Acknowledge(_));
-        self.open
-            .insert(ticket, OpenCall { seq, request: Arc::new(request), stage: Stage::Parked, own, places });
+        let queue = self.demands.queue_for(&request);
+        self.open.insert(
+            ticket,
+            OpenCall { seq, queue, request: Arc::new(request), stage: Stage::Parked, own, places },
+        );
         self.send_ready(now);
         ticket
     }
@@ -630,6 +635,7 @@ impl Core {
                     self.info_index = index;
                     self.config.info.clone_from(info);
                     self.demands.by_role.retain(|role, _| info.roles.contains(role));
+                    self.demands.queues.retain(|role, _| info.roles.contains(role));
                 }
                 self.infos_tried = 0;
                 self.infos_refused.clear();

@@ -121,7 +121,7 @@ impl From<Conversion> for Step {
 
 impl Request {
     /// The offers of each part, if this is an Accept of either form.
-    pub(super) fn accepted_offers(&self) -> Vec<&[OfferId]> {
+    pub(crate) fn accepted_offers(&self) -> Vec<&[OfferId]> {
         match self {
             Self::Accept { parts, .. } => parts.iter().map(|part| &part.offers[..]).collect(),
             Self::AcceptPlans { plans, .. } => plans.iter().map(|plan| &plan.offers[..]).collect(),

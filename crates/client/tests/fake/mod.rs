@@ -311,6 +311,7 @@ impl SchedulerService for Fake {
         let resources =
             to_proto::resources(&proffer_types::Resources::parse("cpus:4;mem:1GiB").expect("valid"));
         let offer = pb::Offer {
+            tag: 0,
             claimed: Vec::new(),
             id: Some(id),
             agent_id: 5,

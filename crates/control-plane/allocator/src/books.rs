@@ -21,15 +21,24 @@ impl Allocator {
         self.pass_time(now_ms);
         self.take_event(event)?;
         self.stuck.clear();
-        // Almost any event can put a client ahead of the gang for which agents are held.
-        if self.hold.is_some() {
-            self.dirty.add_all(&self.open);
-        }
+        self.holds.is_stale = true;
         Ok(())
     }
 
     fn take_event(&mut self, event: &Event) -> Result<(), Refused> {
         match event {
+            Event::Returned(grant)
+            | Event::Rescinded(grant)
+            | Event::Expired(grant)
+            | Event::Declined { grant, .. }
+                if grant.allotment.is_some() =>
+            {
+                self.end_queued_offer(grant, event)
+            }
+            Event::QueueStated { framework, role, entries, is_trusted } => {
+                self.state_queue(*framework, role, entries, *is_trusted)
+            }
+            Event::Vacated(grant) => self.agent_number(grant.agent).map(|at| self.vacate(at, grant)),
             Event::AgentAdded { agent, total } => self.add_agent(*agent, total),
             Event::AgentChanged { agent, total } => self.change_agent(*agent, total),
             Event::AgentPaused { agent } => self.set_reach(*agent, Reach::Paused),
@@ -101,6 +110,7 @@ impl Allocator {
             saving: None,
             facts: Box::default(),
             earmarks: Vec::new(),
+            vacancies: Vec::new(),
             idle: Default::default(),
         });
         let at = match self.agents_vacant.pop() {
@@ -173,11 +183,16 @@ impl Allocator {
         // That takes its total and its tasks out of all sums.
         self.set_reach(id, Reach::Lost)?;
         let at = self.agent_number(id)?;
+        self.end_vacancies(at, u64::MAX);
+        self.holds.all.iter_mut().for_each(|hold| drop(hold.places.remove(&at)));
         let layers = std::mem::take(&mut self.agent_mut(at).layers);
         for layer in layers.iter() {
             layer.who.for_each(|client| self.client_mut(client).filters -= 1);
         }
         for (client, held) in std::mem::take(&mut self.agent_mut(at).holdings) {
+            for (allotment, _) in self.client(client).queue.offers.get(&at).cloned().unwrap_or_default() {
+                self.end_allotment(client, at, &allotment, false);
+            }
             if !held.offered.is_empty() {
                 self.count_offer_out(client);
                 self.discharge(client, &held.offered);
@@ -234,11 +249,14 @@ impl Allocator {
     // Who holds what.
 
     /// From free to offered.
-    pub(crate) fn give(&mut self, at: u32, client: u32, resources: &Resources) {
-        let first = self.offered(at, client).is_none();
-        self.add_to(at, client, Column::Offered, resources).expect("what is free adds up with what is held");
+    pub(crate) fn give(&mut self, at: u32, client: u32, resources: &Resources, is_queued: bool) {
+        let first = !is_queued && self.offered(at, client).is_none();
+        self.add_to(at, client, if is_queued { Column::Used } else { Column::Offered }, resources)
+            .expect("what is free adds up with what is held");
         self.charge_grant(client, resources);
-        self.pending.insert(client);
+        if !is_queued {
+            self.pending.insert(client);
+        }
         self.grants += 1;
         let (grants, now_ms) = (self.grants, self.now_ms);
         let client = self.client_mut(client);
@@ -276,6 +294,7 @@ impl Allocator {
         }
         self.offers_shrank(client, at, Some(&grant.resources));
         self.use_earmarks(at, &grant.role, &grant.resources);
+        self.fill_vacancies(at, grant);
         self.settle_holding(at, client);
         if self.agent(at).reach == Reach::Lost {
             self.discharge(client, &grant.resources);
@@ -295,6 +314,7 @@ impl Allocator {
             self.offers_shrank(client, at, None);
         }
         self.settle_holding(at, client);
+        self.holds.on_freed(at, &grant.resources);
         if column == Column::Used {
             self.lift_filters(at, &grant.resources, Attribution::is_volume);
         }
@@ -310,6 +330,20 @@ impl Allocator {
         }
         self.drop_if_done(client);
         Ok(Some((at, client)))
+    }
+
+    fn end_queued_offer(&mut self, grant: &Grant, event: &Event) -> Result<(), Refused> {
+        let held =
+            self.release(Column::Used, grant)?.filter(|(_, client)| self.clients[*client as usize].is_some());
+        let Some(((at, client), allotment)) = held.zip(grant.allotment.as_deref()) else { return Ok(()) };
+        self.end_allotment(client, at, allotment, matches!(event, Event::Returned(_)));
+        match event {
+            Event::Returned(_) => self.use_earmarks(at, &grant.role, &grant.resources),
+            Event::Declined { filter_ms, .. } => self.filter_allotment(client, at, grant, *filter_ms),
+            Event::Expired(_) => self.filter_allotment(client, at, grant, 0),
+            _ => {}
+        }
+        Ok(())
     }
 
     fn refuse(&mut self, grant: &Grant, filter_ms: u64) -> Result<(), Refused> {

@@ -42,6 +42,7 @@ impl Allocator {
                 .iter()
                 .for_each(|l| l.who.for_each(|client| *filters.entry(client).or_default() += 1));
         }
+        self.holds.all.iter().for_each(|hold| amounts.entry(hold.client).or_default().add(&hold.total));
         self.sorter.check(&amounts, &total).map_err(Violation)?;
         self.check_quota()?;
         self.check_demand()?;
@@ -66,10 +67,19 @@ impl Allocator {
         {
             let wrong =
                 |why: &str| Err(Violation(format!("{:?} in {}: {why}", client.framework, client.role)));
-            let wants_offers = self.active.contains(number) || self.last.contains(number);
+            let wants_offers = self.wants_offers(client);
+            constraints += client
+                .queue
+                .entries
+                .iter()
+                .flat_map(|it| &it.items)
+                .map(|it| it.constraints.len() as u64)
+                .sum::<u64>();
+            let has_queued_gang =
+                self.queuing.contains(number) && client.queue.waiting().any(|it| it.is_gang);
             let is_gang = client.wants.as_ref().map(|wants| wants.is_gang).filter(|_| wants_offers);
             if (self.stating.contains(number), self.gangs.contains(number))
-                != (is_gang.is_some(), is_gang == Some(true))
+                != (is_gang.is_some(), is_gang == Some(true) || has_queued_gang)
             {
                 return wrong("is miscounted among those that state demand");
             }
@@ -96,7 +106,7 @@ impl Allocator {
             constraints += wants.items.iter().map(|item| item.constraints.len() as u64).sum::<u64>();
         }
         if constraints != self.matches.users()
-            || self.hold.is_some_and(|hold| !self.gangs.contains(hold.client))
+            || self.holds.all.iter().any(|hold| self.client(hold.client).tagged(hold.tag).is_none())
         {
             return Err(Violation("a constraint or a hold is kept for nobody".into()));
         }
@@ -167,9 +177,12 @@ impl Allocator {
         next.remove_all(&self.woken);
         if !self.is_plain(agent) {
             let takes = |client: &u32| {
-                matches!(self.take(*client, self.spot(at, self.now_ms)), Some(Decision::One(..)))
+                matches!(
+                    self.take(*client, self.spot(at, self.now_ms)),
+                    Some(Decision::One(..) | Decision::Queued(..))
+                )
             };
-            return next.iter().filter(|_| self.hold.is_none()).find(takes).map_or(Ok(()), waits);
+            return next.iter().filter(|_| self.holds.all.is_empty()).find(takes).map_or(Ok(()), waits);
         }
         for client in next.iter().filter(|client| !self.must_answer(*client)) {
             let all = agent.free.available_to(&self.client(client).role);
@@ -226,7 +239,10 @@ impl Allocator {
                 }
                 let is_met = client.wants.as_ref().is_some_and(|wants| wants.unmet == 0);
                 let suppressed = client.suppressed_since_ms.is_some() || is_met;
-                if !(framework.known && framework.connected && client.subscribed && !suppressed) {
+                let is_queuing =
+                    client.suppressed_since_ms.is_none() && client.queue.waiting().next().is_some();
+                if !(is_queuing || framework.known && framework.connected && client.subscribed && !suppressed)
+                {
                     continue;
                 }
                 match framework.service {

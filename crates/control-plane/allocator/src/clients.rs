@@ -1,5 +1,6 @@
 //! Frameworks and their clients: who exists, and who wants offers.
 
+use proffer_types::demand::Purpose;
 use proffer_types::{FrameworkId, Role};
 
 use crate::filters::Floors;
@@ -46,6 +47,7 @@ impl Allocator {
         let clients: Vec<u32> = framework.clients.values().copied().collect();
         for at in clients {
             if !connected {
+                self.forget_queue(at);
                 self.forget_demand(at);
                 self.forget_refusals(at);
             }
@@ -88,6 +90,9 @@ impl Allocator {
         for at in self.subscribed(id, roles)? {
             self.client_mut(at).suppressed_since_ms = None;
             self.forget_refusals(at);
+            if !std::mem::take(&mut self.client_mut(at).queue.filters).is_empty() {
+                self.reconsider();
+            }
             self.refresh_active(at);
         }
         Ok(())
@@ -127,7 +132,7 @@ impl Allocator {
             account: None,
             tenant: None,
             wants: None,
-            rests_until_ms: 0,
+            queue: Box::default(),
         });
         let at = match self.clients_vacant.pop() {
             Some(at) => {
@@ -150,6 +155,7 @@ impl Allocator {
         client.subscribed = false;
         client.suppressed_since_ms = None;
         self.forget_demand(at);
+        self.forget_queue(at);
         self.refresh_active(at);
         self.forget_refusals(at);
         self.drop_if_done(at);
@@ -174,7 +180,8 @@ impl Allocator {
         }
     }
 
-    fn wants_offers(&self, client: &Client) -> bool {
+    /// Whether it wants ordinary offers.
+    pub(crate) fn wants_offers(&self, client: &Client) -> bool {
         let connected = self.frameworks.get(&client.framework).is_some_and(|f| f.known && f.connected);
         let is_met = client.wants.as_ref().is_some_and(|wants| wants.unmet == 0);
         connected && client.subscribed && client.suppressed_since_ms.is_none() && !is_met
@@ -185,10 +192,7 @@ impl Allocator {
         let wants = self.wants_offers(self.client(at));
         let is_gang = self.client(at).wants.as_ref().map(|wants| wants.is_gang);
         self.stating.set(at, wants && is_gang.is_some());
-        self.gangs.set(at, wants && is_gang == Some(true));
-        if self.hold.is_some_and(|hold| hold.client == at) && !self.gangs.contains(at) {
-            self.end_hold();
-        }
+        let wants = self.refresh_queue(at, wants && is_gang == Some(true)) || wants;
         let service = self.frameworks[&self.client(at).framework].service;
         let is_last = matches!(service, Service::Last { .. });
         let (active, last) = (wants && !is_last, wants && is_last);
@@ -218,6 +222,30 @@ impl Allocator {
         } else {
             self.parts_changed();
         }
+    }
+
+    /// Ends the holds that a client no longer needs. Returns whether its queue wants offers.
+    fn refresh_queue(&mut self, at: u32, has_gang: bool) -> bool {
+        let client = self.clients[at as usize].as_ref().expect("its number is known");
+        let (queue, is_open) = (&client.queue, client.suppressed_since_ms.is_none());
+        let (was_queuing, is_queuing) =
+            (self.queuing.contains(at), is_open && queue.waiting().next().is_some());
+        self.queuing.set(at, is_queuing);
+        self.gangs.set(at, has_gang || (is_open && queue.waiting().any(|it| it.is_gang)));
+        self.replacing.set(at, is_open && queue.is_trusted && queue.purpose() == Purpose::Replacement);
+        let is_needed = |tag| {
+            is_open
+                && client.tagged(tag).is_some()
+                && !matches!(self.frameworks[&client.framework].service, Service::Last { .. })
+        };
+        let ended = Vec::from_iter(
+            self.holds.all.iter().filter(|it| it.client == at && !is_needed(it.tag)).map(|it| it.tag),
+        );
+        self.end_holds(|it| it.client == at && ended.contains(&it.tag));
+        if is_queuing && !was_queuing {
+            self.reconsider();
+        }
+        is_queuing
     }
 
     /// How much a part is depends on how many agents there are and how many want offers.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use proffer_types::demand::{Demand, DemandError};
+use proffer_types::demand::{Demand, DemandError, QueueEntry};
+use proffer_types::offer::Allotment;
 use proffer_types::quota::Quota;
 use proffer_types::{AgentId, AttributeValue, FrameworkId, Quantities, ResourceError, Resources, Role};
 
@@ -15,6 +16,8 @@ pub struct Grant {
     pub role: Role,
     pub agent: AgentId,
     pub resources: Resources,
+    /// For an offer to an entry of a queue. Such an offer ends as a whole, and with [`Event::Returned`] if it is accepted.
+    pub allotment: Option<Box<Allotment>>,
 }
 
 /// How a framework is served, by how it answers its offers. Whoever tells the allocator judges that.
@@ -154,6 +157,17 @@ pub enum Event {
         /// `None` for whatever is free.
         demand: Option<Demand>,
     },
+    /// Replaces the demands that are served after that of [`Event::DemandStated`]. They get offers even if the framework was never
+    /// activated. Offers that are out count against them by their tags.
+    QueueStated {
+        framework: FrameworkId,
+        role: Role,
+        entries: Vec<QueueEntry>,
+        /// Whether its services precede the batch work of other frameworks and roles.
+        is_trusted: bool,
+    },
+    /// What was just returned was a service's. It is kept for a moment for the same framework's ordinary offers in the role.
+    Vacated(Grant),
     /// Keeps unreserved resources of an agent for a role and its sub-roles, which come first there. Others get only
     /// what is free beyond them. The amount shrinks by what the role launches there. It replaces the role's earmark.
     Earmarked {

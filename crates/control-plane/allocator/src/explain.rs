@@ -7,7 +7,7 @@ use proffer_types::{AgentId, FrameworkId, Resources, Role};
 
 use crate::bits::Bits;
 use crate::fitted::Spot;
-use crate::gang::Basis;
+
 use crate::round::Decision;
 use crate::wants::Wants;
 use crate::{Allocator, Reach};
@@ -114,8 +114,8 @@ pub enum Verdict {
         placed: u64,
         wanted: u64,
     },
-    /// The agent is held for a gang that comes first and does not fit yet.
-    KeptForGang { framework: FrameworkId, role: Role },
+    /// What is free is held for a demand that comes first, or for a service's next instance.
+    Held { framework: FrameworkId, role: Role },
     /// What is free was freed for another role.
     Earmarked { role: Role },
     /// There is no such agent.
@@ -168,7 +168,9 @@ impl Allocator {
         if let Some(since_ms) = self.client(number).suppressed_since_ms {
             return Verdict::Suppressed { since_ms };
         }
-        let wants = self.client(number).wants.as_deref();
+        let client = self.client(number);
+        let wants =
+            client.queue.waiting().next().filter(|_| !self.wants_offers(client)).or(client.wants.as_deref());
         if wants.is_some_and(|wants| wants.unmet == 0) {
             return Verdict::DemandMet;
         }
@@ -190,18 +192,19 @@ impl Allocator {
         if let Some(verdict) = wants.and_then(|wants| self.why_ineligible(number, wants, spot)) {
             return verdict;
         }
-        let offer = self.past_declined_disks(number, spot).available_to(role);
+        let access = self.accesses(number, wants, agent).last().expect("there is always one");
+        let offer = self.past_declined_disks(&access, spot).available_to(role);
         if offer.is_empty() {
             return Verdict::NothingFree;
         }
         if !self.policy.is_enough(&offer) {
             return Verdict::BelowMinimum(offer);
         }
-        let usable = self.why_unusable(number, spot, offer);
+        let usable = self.why_unusable(number, wants, spot, offer);
         let gang =
             wants.filter(|wants| wants.is_gang && matches!(usable, Ok(_) | Err(Verdict::NoShapeFits(_))));
         if let Some(wants) = gang {
-            let placed = self.place(number, Basis::Free, now_ms).placed;
+            let placed = self.place(number, wants).map_or(0, |it| it.placed);
             if placed < wants.unmet {
                 return Verdict::GangDoesNotFit { placed, wanted: wants.unmet };
             }
@@ -210,7 +213,7 @@ impl Allocator {
             Ok(usable) => usable,
             Err(verdict) => return verdict,
         };
-        match agent.layers.longest(number, &usable, now_ms) {
+        match agent.layers.longest(number, &usable, now_ms).filter(|_| wants.is_none_or(|it| it.tag == 0)) {
             Some(layer) => Verdict::Filtered { refused: layer.shape.clone(), until_ms: layer.until_ms },
             None => self.in_order(number, spot, usable),
         }
@@ -235,10 +238,16 @@ impl Allocator {
     }
 
     /// What earmarks and quotas leave of `offer`, or why that is of no use to the client.
-    fn why_unusable(&self, number: u32, spot: Spot<'_>, offer: Resources) -> Result<Resources, Verdict> {
+    fn why_unusable(
+        &self,
+        number: u32,
+        wants: Option<&Wants>,
+        spot: Spot<'_>,
+        offer: Resources,
+    ) -> Result<Resources, Verdict> {
         let client = self.client(number);
-        let is_useful = |free: &Resources| match client.wants.as_deref() {
-            Some(wants) => self.eligible(number, wants, spot).any(|at| wants.items[at].shape.fits(free) > 0),
+        let is_useful = |free: &Resources| match wants {
+            Some(wants) => self.fits(number, wants, spot, free),
             // Memory without CPUs runs nothing, and is no answer to why it waits.
             None => self.policy.is_enough(free) && (free.cpus_milli() > 0 || offer.cpus_milli() == 0),
         };
@@ -266,7 +275,10 @@ impl Allocator {
                     kind: self.ledger.name_of(kind).to_owned(),
                 })
             });
-            return tightest.filter(|_| !is_useful(&within)).map_or(Ok(within), Err);
+            return tightest
+                .filter(|_| !is_useful(&within))
+                .or_else(|| self.why_held(number, wants, spot, is_useful))
+                .map_or(Ok(within), Err);
         }
         let is_cause = |kind: &usize| {
             let mut only = unbounded.clone();
@@ -284,6 +296,28 @@ impl Allocator {
         })
     }
 
+    fn why_held(
+        &self,
+        client: u32,
+        wants: Option<&Wants>,
+        spot: Spot<'_>,
+        is_useful: impl Fn(&Resources) -> bool,
+    ) -> Option<Verdict> {
+        let accesses = || self.accesses(client, wants, spot.agent);
+        let is_free = accesses().any(|access| is_useful(&self.within_quota(&access, spot, &spot.agent.free)));
+        let access = accesses().next().filter(|_| !is_free)?;
+        let holder = |at| {
+            self.binding(&access, at)
+                .next()
+                .map(|it| self.client(it.client))
+                .map(|it| (it.framework, it.role.clone()))
+        };
+        let (framework, role) = holder(Some(spot.at))
+            .or_else(|| Some(spot.agent.vacancies.first()?.owner.clone()))
+            .or_else(|| holder(None))?;
+        Some(Verdict::Held { framework, role })
+    }
+
     /// For a client that may take `offer`: whether somebody else comes first.
     fn in_order(&self, client: u32, spot: Spot<'_>, offer: Resources) -> Verdict {
         let mut order = Cow::Borrowed(&self.sorter);
@@ -295,16 +329,11 @@ impl Allocator {
             Verdict::Behind { framework: other.framework, role: other.role.clone() }
         };
         match self.decide(&order, spot.at, spot.now_ms, &mut Bits::default()) {
-            Decision::Held(first) | Decision::Gang(first)
-                if first != client && self.hold.is_some_and(|hold| hold.client == first) =>
-            {
-                let gang = self.client(first);
-                Verdict::KeptForGang { framework: gang.framework, role: gang.role.clone() }
-            }
             Decision::All(first)
             | Decision::Save(first, _)
             | Decision::One(first, ..)
-            | Decision::Gang(first)
+            | Decision::Queued(first, _)
+            | Decision::Gang(first, _)
                 if first != client =>
             {
                 behind(first)

@@ -10,6 +10,7 @@ use proffer_types::resources::ScalarKind;
 use proffer_types::{Attribution, Quantities, Resources};
 
 use crate::bits::Bits;
+use crate::holds::Access;
 use crate::ledger::{Above, PerKind, Sought, counts_for_tenant};
 use crate::limit::Turn;
 use crate::round::Decision;
@@ -32,7 +33,13 @@ impl Allocator {
 
     /// Whether only shares, reservations and filters decide on this agent.
     pub(crate) fn is_plain(&self, agent: &Agent) -> bool {
-        self.ledger.is_empty() && agent.earmarks.is_empty() && self.stating.is_empty()
+        self.ledger.is_empty()
+            && agent.earmarks.is_empty()
+            && self.stating.is_empty()
+            && self.queuing.is_empty()
+            && self.replacing.is_empty()
+            && self.holds.all.is_empty()
+            && agent.vacancies.is_empty()
     }
 
     /// As [`Self::decide`], on an agent that is not plain.
@@ -45,18 +52,21 @@ impl Allocator {
         }
         agent.layers.take_from(row, &agent.free, now_ms);
         let may_fit = self.sizes.may_fit(&agent.free);
-        if !may_fit {
+        if may_fit {
+            // Queues have filters of their own.
+            row.add_within(&self.queuing, if is_ordered { &self.active } else { &self.queuing });
+        } else {
             row.remove_all(&self.stating);
         }
-        // A gang may wait for more than is free.
-        row.add_within(&self.gangs, if is_ordered { &self.active } else { &self.gangs });
         if row.is_empty() {
             return Decision::Unwanted;
         }
         // If few clients are left, comparing them is faster than walking through all others.
         let are_few = || (row.len() as u64).pow(2) <= 4 * self.active_count;
         let are_few = !(may_fit && agent.layers.is_empty()) && are_few();
-        let is_candidate = |client: u32| row.contains(client) && self.matches.may_allow(client, spot.at);
+        let is_candidate = |client: u32| {
+            row.contains(client) && (self.matches.may_allow(client, spot.at) || self.queuing.contains(client))
+        };
         let decision = if is_ordered && !are_few && agent.earmarks.is_empty() {
             let mut decision = None;
             self.search(order, agent, &mut |client| {
@@ -86,8 +96,7 @@ impl Allocator {
 
     /// Walks the role tree, and skips the subtrees that can take nothing.
     fn search(&self, order: &Sorter, agent: &Agent, take: &mut impl FnMut(u32) -> Option<()>) -> Option<()> {
-        // The walk must reach a gang that has no room yet, so that resources are kept for it.
-        let with_room = !agent.free.has_reservations() && self.gangs.is_empty();
+        let with_room = !agent.free.has_reservations();
         let keeping = with_room && self.ledger.is_all_kept();
         let mut walk = |owed| {
             let sought = Sought { owed, with_room, keeping };
@@ -102,16 +111,25 @@ impl Allocator {
 
     /// What happens if it is this client's turn on an agent; `None` if it passes.
     pub(crate) fn take(&self, client: u32, spot: Spot<'_>) -> Option<Decision> {
-        let Spot { agent, now_ms, .. } = spot;
-        let wants = self.client(client).wants.as_deref();
         if self.must_answer(client) {
             return None;
         }
-        let free = self.past_declined_disks(client, spot);
-        let usable = self.within_quota(client, spot, &free);
+        let (wants, is_queuing) = (self.client(client).wants.as_deref(), self.queuing.contains(client));
+        let ordinary = (!is_queuing || self.wants_offers(self.client(client))).then(|| {
+            self.accesses(client, wants, spot.agent)
+                .find_map(|access| self.take_ordinary(&access, wants, spot))
+        });
+        ordinary.flatten().or_else(|| is_queuing.then(|| self.take_queued(client, spot))?)
+    }
+
+    fn take_ordinary(&self, access: &Access, wants: Option<&Wants>, spot: Spot<'_>) -> Option<Decision> {
+        let (Spot { agent, now_ms, .. }, client) = (spot, access.client);
+        let free = self.past_declined_disks(access, spot);
+        let usable = self.within_quota(access, spot, &free);
         if let Some(wants) = wants {
             if wants.is_gang {
-                return self.turn_of_gang(client, wants, spot, &usable);
+                return (!self.stuck.contains(&(client, 0)) && self.fits(client, wants, spot, &usable))
+                    .then_some(Decision::Gang(client, 0));
             }
             let (instances, taken) = pack(wants, &usable, |item| self.is_eligible(client, wants, item, spot));
             return (!instances.is_empty())
@@ -135,8 +153,18 @@ impl Allocator {
         }))
     }
 
-    fn within_quota<'a>(&self, client: u32, spot: Spot<'_>, free: &'a Resources) -> Cow<'a, Resources> {
-        let usable = self.usable(client, spot, free, &self.room_on(client, &[spot.at], spot.now_ms));
+    /// What holds and quotas leave of `free`.
+    pub(crate) fn within_quota<'a>(
+        &self,
+        access: &Access,
+        spot: Spot<'_>,
+        free: &'a Resources,
+    ) -> Cow<'a, Resources> {
+        let (client, room) = (access.client, self.unheld_room(access, &[spot.at]));
+        let usable = match self.unheld(access, spot, free) {
+            Cow::Borrowed(free) => self.usable(client, spot, free, &room),
+            Cow::Owned(free) => Cow::Owned(self.usable(client, spot, &free, &room).into_owned()),
+        };
         match self.client(client).tenant {
             None => usable,
             tenant => self.ledger.cut_for_tenant(usable, &self.ledger.under_limits(tenant)),
@@ -145,8 +173,8 @@ impl Allocator {
 
     /// What is free, less the space of the first disks if the client has declined them. A quota is filled from one disk
     /// after the other, so the later ones would otherwise never be offered.
-    pub(crate) fn past_declined_disks<'a>(&self, client: u32, spot: Spot<'a>) -> Cow<'a, Resources> {
-        let Agent { free, layers, .. } = spot.agent;
+    pub(crate) fn past_declined_disks<'a>(&self, access: &Access, spot: Spot<'a>) -> Cow<'a, Resources> {
+        let (Agent { free, layers, .. }, client) = (spot.agent, access.client);
         // One more refusal would be merged away, and the same offer would be made again without a pause.
         let is_full = layers.iter().count() >= self.policy.layers_max;
         if layers.is_empty() || is_full || self.client(client).wants.is_some() {
@@ -156,7 +184,7 @@ impl Allocator {
         let spaces = free.entries().iter().map(|entry| &entry.attribution).filter(|it| is_space(it));
         let disks = BTreeSet::from_iter(spaces.map(Attribution::disk_name).filter(|name| !name.is_empty()));
         let is_declined = |free: &Resources| {
-            layers.longest(client, &self.within_quota(client, spot, free), spot.now_ms).is_some()
+            layers.longest(client, &self.within_quota(access, spot, free), spot.now_ms).is_some()
         };
         if disks.is_empty() || !is_declined(free) {
             return Cow::Borrowed(free);
@@ -211,10 +239,23 @@ impl Allocator {
         })
     }
 
+    /// Whether one of those shapes fits into `resources`.
+    pub(crate) fn fits(&self, client: u32, wants: &Wants, spot: Spot<'_>, resources: &Resources) -> bool {
+        self.eligible(client, wants, spot).any(|at| wants.items[at].shape.fits(resources) > 0)
+    }
+
     /// Whether a shape accepts the agent, and does not fit into an offer of it that the client has declined.
     pub(crate) fn is_eligible(&self, client: u32, wants: &Wants, item: usize, spot: Spot<'_>) -> bool {
         self.accepts(wants, item, spot.at)
-            && spot.agent.layers.longest_for(client, &wants.items[item].shape, spot.now_ms).is_none()
+            && match wants.tag {
+                0 => spot.agent.layers.longest_for(client, &wants.items[item].shape, spot.now_ms).is_none(),
+                tag => self
+                    .client(client)
+                    .queue
+                    .filters
+                    .get(&(tag, spot.at))
+                    .is_none_or(|until_ms| *until_ms <= spot.now_ms),
+            }
     }
 }
 

@@ -98,6 +98,12 @@ impl Bounds {
 }
 
 impl Line {
+    /// What its limit leaves to a client that has `own` spare in guarantees. Those that other sub-roles do not lend stay free.
+    fn room(&self, own: i128) -> Option<u64> {
+        let limit = i128::from(self.limit?);
+        Some(clamp((limit - self.consumed).min(own + (limit - self.claim(KEPT)).max(0))))
+    }
+
     fn claim(&self, which: usize) -> i128 {
         self.filled[which].max(self.guarantee[which].into())
     }
@@ -312,9 +318,7 @@ impl Ledger {
             for account in self.chain(account) {
                 let line = &self.accounts[account as usize].lines[at];
                 own += line.spare(KEPT);
-                let Some(limit) = line.limit.map(i128::from) else { continue };
-                // Within a limit too, the guarantees that other sub-roles do not lend stay free.
-                let room = clamp((limit - line.consumed).min(own + (limit - line.claim(KEPT)).max(0)));
+                let Some(room) = line.room(own) else { continue };
                 if least.is_none_or(|(least, _)| room < least) {
                     least = Some((room, account));
                 }
@@ -322,6 +326,53 @@ impl Ledger {
             let headroom =
                 if kind.headroom == 0 { u64::MAX } else { clamp(own + (kind.idle - kind.headroom).max(0)) };
             Bounds { limit: least, headroom }
+        })
+    }
+
+    /// The room under each limit at or above `account`, and with `None` that beside the headroom.
+    pub(crate) fn scopes(&self, account: Option<u32>) -> impl Iterator<Item = (Option<u32>, PerKind)> {
+        let mut own = vec![0; self.kinds.len()];
+        let limits = self.chain(account).map(move |at| {
+            let rooms = self.accounts[at as usize].lines.iter().zip(&mut own).map(|(line, own)| {
+                *own += line.spare(KEPT);
+                line.room(*own).unwrap_or(u64::MAX)
+            });
+            (Some(at), PerKind::from_iter(rooms))
+        });
+        let all = limits.chain([(None, self.bounds(account).map(|it| it.headroom).collect())]);
+        all.filter(|(_, rooms)| rooms.iter().any(|room| *room < u64::MAX))
+    }
+
+    /// Whether what `role` consumes takes from the room that a client under `account` has in one of its [scopes](Self::scopes).
+    pub(crate) fn is_in_scope(&self, scope: Option<u32>, role: &Role, account: Option<u32>) -> bool {
+        let is_apart = |at: u32| {
+            let other = &self.accounts[at as usize];
+            other.keeps
+                && other
+                    .lines
+                    .iter()
+                    .all(|it| it.guarantee[KEPT] == 0 || it.filled[KEPT] <= it.guarantee[KEPT].into())
+                && self.chain(account).all(|own| own != at)
+        };
+        scope.is_none_or(|at| role.is_within(self.role_of(at)))
+            && !(self.keeps && self.chain(self.account_of(role)).any(is_apart))
+    }
+
+    pub(crate) fn share_limit(&self, one: Option<u32>, other: Option<u32>) -> bool {
+        let is_limited = |at: &u32| self.accounts[*at as usize].lines.iter().any(|it| it.limit.is_some());
+        self.chain(one).filter(is_limited).any(|at| self.chain(other).any(|it| it == at))
+    }
+
+    /// The lowest account from `account` up whose guarantee has room for `need`, and that room.
+    pub(crate) fn guarantee(&self, account: u32, need: &Quantities) -> Option<(u32, PerKind)> {
+        let need = self.amounts(need);
+        self.chain(Some(account)).find_map(|at| {
+            let spare =
+                |line: &Line| if line.guarantee[ALL] == 0 { u64::MAX } else { clamp(line.spare(ALL)) };
+            let room = PerKind::from_iter(self.accounts[at as usize].lines.iter().map(spare));
+            let concerned = || room.iter().zip(&need).filter(|(room, need)| **room < u64::MAX && **need > 0);
+            (concerned().next().is_some() && concerned().all(|(room, need)| need <= room))
+                .then_some((at, room))
         })
     }
 

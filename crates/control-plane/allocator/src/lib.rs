@@ -12,6 +12,8 @@
 //! | `fitted.rs` | who gets what if quotas, stated demand or earmarks apply |
 //! | `ledger.rs`, `quota.rs` | how much a role may take, and whether it is below its guarantee |
 //! | `wants.rs`, `matches.rs`, `gang.rs` | which stated demand is unmet, and where it fits |
+//! | `queue.rs` | which of a client's further demands is next |
+//! | `holds`, `vacancy.rs` | what is kept for demands that do not fit yet, and for a service's next instance |
 //! | `earmark.rs` | what is kept for a role after a preemption |
 //! | `sweep.rs` | where a client looks when its room or its demand has grown |
 //! | `sorter.rs`, `amounts.rs` | the order of clients: role tree, shares, ties |
@@ -31,11 +33,13 @@ mod explain;
 mod filters;
 mod fitted;
 mod gang;
+mod holds;
 mod ledger;
 mod limit;
 mod matches;
 mod parts;
 mod policy;
+mod queue;
 mod quota;
 mod roles;
 mod round;
@@ -43,22 +47,24 @@ mod sorter;
 mod sweep;
 #[cfg(test)]
 mod tests;
+mod vacancy;
 mod wants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use proffer_types::{AgentId, FrameworkId, Resources, Role};
+use proffer_types::{AgentId, FrameworkId, Quantities, Resources, Role};
 
 pub use check::Violation;
 pub use event::{Event, Grant, Refused, Service};
 pub use explain::{Counters, Standing, Verdict};
+pub use holds::{Occupant, Occupants};
 pub use policy::Policy;
 pub use roles::{RoleStanding, Wanting};
 
 use bits::{Bits, Members};
 use earmark::Earmark;
 use filters::{Floors, Layers};
-use gang::Hold;
+use holds::Holds;
 use ledger::{Ledger, PerKind};
 use matches::{Facts, Matches};
 use sorter::Sorter;
@@ -111,11 +117,17 @@ pub struct Allocator {
     sizes: Sizes,
     /// Clients that want offers for stated demand.
     stating: Bits,
-    /// Those of `stating` that want all or nothing.
+    /// Clients that want offers for their queues.
+    queuing: Bits,
+    /// Clients that may hold room for replacements out of turn.
+    replacing: Bits,
+    /// Clients with a gang that waits.
     gangs: Bits,
-    /// Gangs that did not fit, with nothing freed since.
-    stuck: Bits,
-    hold: Option<Hold>,
+    /// Gangs that did not fit, with nothing freed since: client and tag.
+    stuck: BTreeSet<(u32, u64)>,
+    holds: Holds,
+    /// The unreserved sums of the agents' vacancies.
+    vacant: BTreeMap<(FrameworkId, Role), Quantities>,
     /// Clients whose room or demand has grown, so that they may want agents that are not dirty.
     woken: Bits,
     /// The agents that have not been visited for them.
@@ -151,6 +163,7 @@ struct Agent {
     saving: Option<Saving>,
     facts: Box<Facts>,
     earmarks: Vec<Earmark>,
+    vacancies: Vec<vacancy::Vacancy>,
     /// What the ledger counts as idle here.
     idle: PerKind,
 }
@@ -212,11 +225,14 @@ struct Client {
     /// The same for its role's tenant.
     tenant: Option<u32>,
     wants: Option<Box<Wants>>,
-    /// No agents are held for its gang before this.
-    rests_until_ms: u64,
+    queue: Box<queue::Queue>,
 }
 
 impl Client {
+    fn is(&self, (framework, role): &(FrameworkId, Role)) -> bool {
+        self.framework == *framework && self.role == *role
+    }
+
     /// Its position while nobody answers: the oldest grant comes first.
     fn turn(&self) -> (u64, FrameworkId, &Role) {
         (self.last_grant, self.framework, &self.role)
@@ -256,8 +272,11 @@ impl Allocator {
             sizes: Sizes::default(),
             stating: Bits::default(),
             gangs: Bits::default(),
-            stuck: Bits::default(),
-            hold: None,
+            queuing: Bits::default(),
+            replacing: Bits::default(),
+            stuck: BTreeSet::new(),
+            holds: Holds::default(),
+            vacant: BTreeMap::new(),
             woken: Bits::default(),
             sweep: Bits::default(),
             is_sweep_stale: false,
@@ -276,6 +295,12 @@ impl Allocator {
     /// What is free on an agent (neither offered nor used); `None` if there is no such agent.
     pub fn free(&self, agent: AgentId) -> Option<&Resources> {
         self.agent_numbers.get(&agent).map(|at| &self.agent(*at).free)
+    }
+
+    /// Any open agent may have a taker now.
+    fn reconsider(&mut self) {
+        self.demand += 1;
+        self.dirty.add_all(&self.open);
     }
 
     fn agent(&self, at: u32) -> &Agent {

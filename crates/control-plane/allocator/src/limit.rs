@@ -25,14 +25,22 @@ impl Allocator {
         let mut clients = self.active.clone();
         clients.remove_all(&self.pending);
         agent.layers.take_from(&mut clients, &all, self.now_ms);
+        let unfiltered = clients.clone();
+        clients.add_within(&self.queuing, &self.active);
         clients.iter().filter(|client| Some(self.client(*client).framework) != except).any(|client| {
-            let usable = self.usable(client, spot, &all, &self.room_on(client, &[spot.at], spot.now_ms));
-            match self.client(client).wants.as_deref() {
-                Some(wants) => {
-                    self.eligible(client, wants, spot).any(|at| wants.items[at].shape.fits(&usable) > 0)
-                }
-                None => self.policy.is_enough(&usable),
-            }
+            let own = self.client(client);
+            let ordinary =
+                (unfiltered.contains(client) && self.wants_offers(own)).then_some(own.wants.as_deref());
+            ordinary.into_iter().chain(own.queue.waiting().map(Some)).any(|wants| {
+                self.accesses(client, wants, agent).any(|access| {
+                    let unheld = self.unheld(&access, spot, &all);
+                    let usable = self.usable(client, spot, &unheld, &self.unheld_room(&access, &[spot.at]));
+                    wants.map_or_else(
+                        || self.policy.is_enough(&usable),
+                        |wants| self.fits(client, wants, spot, &usable),
+                    )
+                })
+            })
         })
     }
 

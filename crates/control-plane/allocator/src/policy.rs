@@ -21,10 +21,7 @@ pub struct Policy {
     /// How long what is free on an agent is kept together for a slow framework whose turn it is, if it is less than its
     /// part (milliseconds): it would spend its time on a scrap.
     pub saving_ms: u64,
-    /// How long agents are held for a gang while no further instance of it comes to fit (milliseconds) …
-    pub gang_hold_ms: u64,
-    /// … and how long none are held for it after that.
-    pub gang_pause_ms: u64,
+
     /// Most filter layers (distinct refused amount and expiry) per agent. Each costs a bit per framework and role;
     /// beyond the limit two are merged so that less is withheld, never more.
     pub layers_max: usize,
@@ -65,8 +62,7 @@ impl Default for Policy {
             floor_max_ms: limits::REOFFER_FLOOR_MAX_MS,
             floor_memory_ms: 2 * limits::OFFER_TIMEOUT_MS,
             saving_ms: 2_000,
-            gang_hold_ms: 30_000,
-            gang_pause_ms: 90_000,
+
             layers_max: 10,
         }
     }

@@ -145,6 +145,13 @@ impl Allocator {
     /// the largest agent has, nothing was cut, except for gangs.
     fn before_more_room(&mut self, account: Option<u32>) {
         let mut is_woken = self.woken.add_any(&self.gangs);
+        // What holds and vacancies keep of a quota can have cut any offer.
+        if !self.holds.all.is_empty() || !self.vacant.is_empty() {
+            is_woken |= self.ledger.keeps() && self.woken.add_any(&self.active);
+            for (at, _) in self.ledger.scopes(account) {
+                is_woken |= at.is_some_and(|at| self.woken.add_any(&self.members[at as usize]));
+            }
+        }
         let has_headroom_woken = self.ledger.is_headroom_tight(&self.largest)
             && (self.woken.add_any(&self.active) | self.woken.add_any(&self.last));
         for at in self.ledger.chain(account).filter(|at| self.ledger.is_limit_tight(*at, &self.largest)) {

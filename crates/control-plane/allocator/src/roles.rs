@@ -91,16 +91,21 @@ impl Allocator {
         }
     }
 
-    /// The frameworks that want offers and are not known to leave them unanswered, by framework and role.
+    /// The frameworks that want offers and are not known to leave them unanswered, by framework and role. Each entry of a queue
+    /// is listed separately.
     pub fn wanting_clients(&self) -> Vec<Wanting> {
         let clients = self.frameworks.values().flat_map(|framework| framework.clients.values());
         let wanting = clients.filter(|at| self.active.contains(**at)).map(|at| self.client(*at));
-        let describe = |client: &crate::Client| Wanting {
-            framework: client.framework,
-            role: client.role.clone(),
-            unmet: client.wants.as_deref().map(|wants| self.unmet(wants)),
-        };
-        wanting.map(describe).collect()
+        wanting
+            .flat_map(|client| {
+                let ordinary = self.wants_offers(client).then_some(client.wants.as_deref());
+                ordinary.into_iter().chain(client.queue.waiting().map(Some)).map(|wants| Wanting {
+                    framework: client.framework,
+                    role: client.role.clone(),
+                    unmet: wants.map(|wants| self.unmet(wants)),
+                })
+            })
+            .collect()
     }
 
     fn unmet(&self, wants: &Wants) -> Demand {

@@ -5,9 +5,13 @@
 //! agent go to the first client in the order that may have them and has not declined them. The order changes only
 //! between agents: the next agent sees the shares after this one's grants.
 
+use proffer_types::offer::Allotment;
+use proffer_types::resources::ScalarKind;
 use proffer_types::{AgentId, Resources};
 
 use crate::bits::Bits;
+use crate::gang::Placement;
+use crate::holds::Occupants;
 use crate::sorter::Sorter;
 use crate::wants::Instances;
 use crate::{Agent, Allocator, Grant, Saving};
@@ -25,10 +29,10 @@ pub(crate) enum Decision {
     Save(u32, Saving),
     /// This client gets this part, for these instances if it has stated demand.
     One(u32, Resources, Instances),
-    /// A gang is next, if all of it fits.
-    Gang(u32),
-    /// The agent is held for a gang that does not fit yet.
-    Held(u32),
+    /// This client's gang with this tag is next, if all of it fits.
+    Gang(u32, u64),
+    /// An entry of this client's queue gets a part.
+    Queued(u32, Placement),
 }
 
 impl Allocator {
@@ -36,25 +40,45 @@ impl Allocator {
     /// depends on `seed`. If there are more, [`Self::next_wakeup_ms`] is in the past: call this again. Without quotas
     /// and stated demand, the same seed gives the same result as with a larger budget.
     pub fn next(&mut self, now_ms: u64, seed: u64, budget: usize) -> Vec<Grant> {
+        self.allocate(now_ms, seed, budget, None)
+    }
+
+    /// As [`Self::next`], and holds room for demands that do not fit yet. An allocator must always be run in the same of these two ways.
+    pub fn next_with_holds(
+        &mut self,
+        now_ms: u64,
+        seed: u64,
+        budget: usize,
+        occupants: Occupants<'_>,
+    ) -> Vec<Grant> {
+        self.allocate(now_ms, seed, budget, Some(occupants))
+    }
+
+    fn allocate(
+        &mut self,
+        now_ms: u64,
+        seed: u64,
+        budget: usize,
+        occupants: Option<Occupants<'_>>,
+    ) -> Vec<Grant> {
         self.pass_time(now_ms);
         self.end_refusals();
+        if let Some(occupants) = occupants {
+            self.review_holds(occupants);
+        }
         self.sorter.settle();
         let (mut grants, end) = (Vec::new(), self.visits.saturating_add(budget as u64));
         loop {
-            let before = grants.len();
             self.restart_sweep();
             for at in self.next_agents(seed, (end - self.visits) as usize) {
-                self.visit(at, &mut grants);
+                self.visit(at, occupants, &mut grants);
             }
             while self.visits < end
                 && let Some(at) = self.next_in_sweep(seed)
             {
-                self.visit(at, &mut grants);
+                self.visit(at, occupants, &mut grants);
             }
-            // A grant can put a client ahead of the gang for which agents are held.
-            if self.hold.is_some() && grants.len() > before {
-                self.dirty.add_all(&self.open);
-            }
+
             if self.visits == end || !self.has_work() {
                 return grants;
             }
@@ -73,22 +97,20 @@ impl Allocator {
     }
 
     /// When [`Self::next`] may grant something if no event comes first: now, if there are agents to consider; otherwise
-    /// when the first filter, earmark or hold ends; `None` for never.
+    /// when the first filter, earmark or vacancy ends, or holds are planned again; `None` for never.
     pub fn next_wakeup_ms(&self) -> Option<u64> {
         if self.has_work() {
             return Some(self.now_ms);
         }
-        self.wheel.keys().next().copied().into_iter().chain(self.hold.map(|hold| hold.until_ms)).min()
+        self.wheel.keys().next().copied().into_iter().chain(self.holds.due_ms()).min()
     }
 
-    /// Ends the filters, the earmarks and the hold that are over.
+    /// Ends the filters, the earmarks and the vacancies that are over.
     fn end_refusals(&mut self) {
-        if self.hold.is_some_and(|hold| hold.until_ms <= self.now_ms) {
-            self.end_hold();
-        }
         while let Some(entry) = self.wheel.first_entry().filter(|e| *e.key() <= self.now_ms) {
             self.demand += 1;
             entry.remove().for_each(|at| {
+                self.end_vacancies(at, self.now_ms);
                 // The number may now belong to another agent, which is then considered without need.
                 let Some(agent) = &mut self.agents[at as usize] else { return };
                 agent.earmarks.retain(|mark| self.now_ms < mark.until_ms);
@@ -103,10 +125,11 @@ impl Allocator {
         }
     }
 
-    /// The agents to consider. Their order depends only on the seed and their ids, not on their number or the budget.
+    /// The agents to consider. Their order does not depend on their number or the budget.
     fn next_agents(&self, seed: u64, budget: usize) -> impl Iterator<Item = u32> + use<> {
         let dirty = self.dirty.iter();
-        let mut agents: Vec<(u64, u32)> = dirty.map(|at| (shuffled(seed, self.agent(at).id), at)).collect();
+        let mut agents: Vec<_> =
+            dirty.map(|at| ((self.packing_key(at), shuffled(seed, self.agent(at).id)), at)).collect();
         if budget < agents.len() {
             agents.select_nth_unstable(budget);
             agents.truncate(budget);
@@ -115,7 +138,16 @@ impl Allocator {
         agents.into_iter().map(|(_, at)| at)
     }
 
-    fn visit(&mut self, at: u32, grants: &mut Vec<Grant>) {
+    /// While a queue waits, the fullest agents come first and those with GPUs last. That keeps whole agents free for large requests.
+    pub(crate) fn packing_key(&self, at: u32) -> (bool, u64, u64) {
+        if self.queuing.is_empty() {
+            return Default::default();
+        }
+        let Agent { total, free, .. } = self.agent(at);
+        (total.scalar(ScalarKind::Gpus) > 0, free.scalar(ScalarKind::Gpus), free.cpus_milli())
+    }
+
+    fn visit(&mut self, at: u32, occupants: Option<Occupants<'_>>, grants: &mut Vec<Grant>) {
         self.dirty.remove(at);
         self.sweep.remove(at);
         self.visits += 1;
@@ -133,10 +165,15 @@ impl Allocator {
             self.row = row;
             self.agent_mut(at).saving = None;
             match decision {
-                Decision::Held(_) => break,
-                Decision::Gang(client) => self.try_gang(client, grants),
+                Decision::Gang(client, tag) => self.try_gang(client, tag, occupants, grants),
+                Decision::Queued(client, placement) => {
+                    self.grant_placement(client, placement, occupants, grants)
+                }
                 Decision::One(client, part, instances) => {
-                    grants.push(self.grant_part(at, client, part, &instances))
+                    if !self.hold_for_overtaken(client, 0, at, occupants) {
+                        self.end_holds(|it| (it.client, it.tag) == (client, 0));
+                        grants.push(self.grant_part(at, client, part, &instances, None));
+                    }
                 }
                 Decision::Save(_, saving) => {
                     self.agent_mut(at).saving = Some(saving);
@@ -149,12 +186,12 @@ impl Allocator {
                 }
                 Decision::All(client) => {
                     let all = std::mem::take(&mut self.agent_mut(at).free);
-                    grants.push(self.grant(at, client, all));
+                    grants.push(self.grant(at, client, all, None));
                 }
                 Decision::Parts(parts, left) => {
                     self.agent_mut(at).free = left;
                     for (client, part) in parts {
-                        grants.push(self.grant(at, client, part));
+                        grants.push(self.grant(at, client, part, None));
                     }
                 }
             }
@@ -178,6 +215,7 @@ impl Allocator {
         client: u32,
         part: Resources,
         instances: &Instances,
+        allotment: Option<Box<Allotment>>,
     ) -> Grant {
         let free = &mut self.agent_mut(at).free;
         if *free == part {
@@ -187,8 +225,11 @@ impl Allocator {
         }
         self.close_unless(at, self.policy.is_enough(&self.agent(at).free));
         self.count_idle(at);
-        let grant = self.grant(at, client, part);
-        if let Some(wants) = &mut self.client_mut(client).wants {
+        let grant = self.grant(at, client, part, allotment);
+        if let Some(allotment) = grant.allotment.as_deref() {
+            self.client_mut(client).queue.add_offer(at, allotment.clone(), grant.resources.clone());
+            self.refresh_active(client);
+        } else if let Some(wants) = &mut self.client_mut(client).wants {
             wants.cover(at, instances);
             if wants.unmet == 0 {
                 self.refresh_active(client);
@@ -197,10 +238,16 @@ impl Allocator {
         grant
     }
 
-    fn grant(&mut self, at: u32, client: u32, resources: Resources) -> Grant {
-        self.give(at, client, &resources);
+    fn grant(
+        &mut self,
+        at: u32,
+        client: u32,
+        resources: Resources,
+        allotment: Option<Box<Allotment>>,
+    ) -> Grant {
+        self.give(at, client, &resources, allotment.is_some());
         let (agent, client) = (self.agent(at).id, self.client(client));
-        Grant { framework: client.framework, role: client.role.clone(), agent, resources }
+        Grant { framework: client.framework, role: client.role.clone(), agent, resources, allotment }
     }
 
     /// Decides who gets the free resources of an agent. `order` must be settled; `row` is scratch space.

@@ -60,13 +60,17 @@ impl Allocator {
     /// on which it needs less room become dirty.
     fn may_take_more(&mut self, number: u32) -> bool {
         let is_served = self.active.contains(number) || (self.last.contains(number) && self.answering() == 0);
-        if !is_served || self.must_answer(number) || self.stuck.contains(number) {
+        if !is_served
+            || self.must_answer(number)
+            || (self.stuck.contains(&(number, 0)) && !self.queuing.contains(number))
+        {
             return false;
         }
         let client = self.clients[number as usize].as_ref().expect("it wants offers");
         let room = self.ledger.room(client.account);
         let fits = |resources: &Resources| self.ledger.exceeding(&room, resources).is_none();
-        let mut items = client.wants.iter().flat_map(|wants| &wants.items);
+        let mut items =
+            client.wants.as_deref().into_iter().chain(client.queue.waiting()).flat_map(|wants| &wants.items);
         if self.ledger.lacking(&room, &Resources::new()).is_none()
             && (client.wants.is_none() || items.any(|item| item.unmet() > 0 && fits(&item.shape.resources)))
         {

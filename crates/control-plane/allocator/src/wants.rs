@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use proffer_types::demand::{Demand, Shape};
+use proffer_types::demand::{Demand, Purpose, Shape};
 use proffer_types::{AgentId, FrameworkId, Quantities, Resources, Role};
 use smallvec::SmallVec;
 
@@ -11,9 +11,13 @@ use crate::{Allocator, Refused};
 /// Numbers of instances, by the position of their shape; none is 0.
 pub(crate) type Instances = SmallVec<[(u32, u32); 2]>;
 
-/// One client's demand.
+/// A client's ordinary demand, or an entry of its queue.
 #[derive(Clone, Debug)]
 pub(crate) struct Wants {
+    /// 0 for the ordinary demand.
+    pub(crate) tag: u64,
+    pub(crate) purpose: Purpose,
+    pub(crate) time_limit_ms: Option<u64>,
     pub(crate) items: Vec<Item>,
     pub(crate) is_gang: bool,
     /// Instances that are neither launched nor covered by an offer.
@@ -86,6 +90,55 @@ impl Wants {
                 Err(at) => instances.insert(at, (*item, *count)),
             }
         }
+    }
+
+    /// The reverse of [`Self::cover`] for up to `most` instances, which are launched if there is an id. Returns how many.
+    pub(crate) fn uncover(
+        &mut self,
+        agent: u32,
+        number: u32,
+        most: u32,
+        launched_on: Option<AgentId>,
+    ) -> u32 {
+        let Some(place) = self.places.get_mut(&agent) else { return 0 };
+        let Some((_, covered)) = place.instances.iter_mut().find(|(of, _)| *of == number && most > 0) else {
+            return 0;
+        };
+        let (count, item) = (most.min(*covered), &mut self.items[number as usize]);
+        (*covered, item.covered) = (*covered - count, item.covered - count);
+        place.instances.retain(|(_, count)| *count > 0);
+        if place.instances.is_empty() {
+            self.places.remove(&agent);
+        }
+        match launched_on {
+            Some(_) => item.shape.count -= count,
+            None => self.unmet += u64::from(count),
+        }
+        item.shape.avoid.extend(launched_on.filter(|_| item.shape.one_per_agent));
+        count
+    }
+
+    /// Whether both can use the same free resources.
+    pub(crate) fn is_like(&self, other: &Self) -> bool {
+        fn key(wants: &Wants) -> impl Iterator<Item = impl PartialEq> {
+            wants.items.iter().map(|item| {
+                let Shape { resources, ports, constraints, one_per_agent, agent, avoid, .. } = &item.shape;
+                let least = if wants.is_gang { item.unmet() } else { item.unmet().min(1) };
+                (
+                    resources,
+                    ports,
+                    constraints,
+                    one_per_agent,
+                    agent,
+                    avoid,
+                    least,
+                    wants.is_gang,
+                    wants.time_limit_ms,
+                    wants.purpose,
+                )
+            })
+        }
+        key(self).eq(key(other))
     }
 
     /// Counts launched resources as instances that the agent's offers cover: one of exactly this size, or else the first
@@ -190,12 +243,15 @@ impl Allocator {
         if has_grown {
             self.forget_refusals(client);
         }
+        if demand.is_none() && self.queuing.contains(client) {
+            self.reconsider();
+        }
         self.refresh_active(client);
         self.wake(client);
         Ok(())
     }
 
-    fn wants_for(&mut self, demand: &Demand) -> Wants {
+    pub(crate) fn wants_for(&mut self, demand: &Demand) -> Wants {
         let mut items = Vec::with_capacity(demand.shapes.len());
         for shape in &demand.shapes {
             let agents =
@@ -206,13 +262,27 @@ impl Allocator {
             items.push(Item { shape: shape.clone(), constraints, covered: 0 });
         }
         let unmet = demand.shapes.iter().map(|shape| u64::from(shape.count)).sum();
-        Wants { items, is_gang: demand.gang, unmet, places: BTreeMap::new() }
+        Wants {
+            tag: 0,
+            purpose: Purpose::Batch,
+            time_limit_ms: None,
+            items,
+            is_gang: demand.gang,
+            unmet,
+            places: BTreeMap::new(),
+        }
     }
 
     /// The caller must refresh whether the client is active.
     pub(crate) fn forget_demand(&mut self, client: u32) {
         self.matches.require(client, std::iter::empty());
-        for item in self.client_mut(client).wants.take().into_iter().flat_map(|wants| wants.items) {
+        if let Some(wants) = self.client_mut(client).wants.take() {
+            self.release_shapes(&wants);
+        }
+    }
+
+    pub(crate) fn release_shapes(&mut self, wants: &Wants) {
+        for item in &wants.items {
             item.shape.constraints.iter().for_each(|constraint| self.matches.release(constraint));
             self.sizes.count(&item.shape, -1);
         }

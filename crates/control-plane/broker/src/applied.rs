@@ -6,6 +6,7 @@ use proffer_allocator::Event;
 use proffer_registry::{AccessChange, Change, MastersChange, Registry};
 use proffer_types::command::Rejection;
 use proffer_types::event::{AgentRefusal, Refused, Reply};
+use proffer_types::record::Lifetime;
 use proffer_types::{AgentId, ClusterTime, FrameworkState, Reason, Resources, Role, limits};
 
 use crate::agents::Attached;
@@ -40,14 +41,20 @@ impl Broker {
         self.advance(now);
         self.last_applied_ms = self.now;
         let mut waiting = tag.and_then(|tag| self.take_waiting(tag));
-        let converted: BTreeSet<AgentId> = (changes.iter())
+        let mut converted: BTreeSet<AgentId> = (changes.iter())
             .filter_map(
                 |change| if let Change::ClaimsChanged { agent } = change { Some(*agent) } else { None },
             )
             .collect();
-        if let Some(Waiting { then: Then::Accept { offers, filter_ms, .. }, .. }) = &mut waiting
-            && !converted.is_empty()
-        {
+        if let Some(Waiting { then: Then::Accept { offers, filter_ms, .. }, .. }) = &mut waiting {
+            // The offers of a queue end as a whole too, and their tasks are booked afterwards.
+            let queued = BTreeSet::from_iter(
+                offers.iter().flatten().filter(|it| it.offer.allotment.is_some()).map(|it| it.offer.agent),
+            );
+            converted.extend(changes.iter().filter_map(|change| match change {
+                Change::TaskLaunched { agent, .. } => queued.get(agent),
+                _ => None,
+            }));
             let is_converted = |live: &mut LiveOffer| converted.contains(&live.offer.agent);
             let taken = offers.iter_mut().flat_map(|part| part.extract_if(.., is_converted)).collect();
             self.return_converted(registry, taken, *filter_ms);
@@ -192,10 +199,16 @@ impl Broker {
                     self.tell(Event::Used(grant(task.framework, &task.role, task.agent, &task.resources)));
                 }
             }
-            Change::ResourcesReturned { framework, role, agent, resources, .. } => {
+            Change::ResourcesReturned { launch, framework, role, agent, resources } => {
                 // The allocator has already forgotten the tasks of a removed agent.
                 if self.agents.contains_key(agent) && registry.agent(*agent).is_some() {
                     self.tell(Event::Returned(grant(*framework, role, *agent, resources)));
+                    if registry
+                        .task(*launch)
+                        .is_some_and(|it| it.spec.lifetime == Lifetime::Service && it.preemption.is_none())
+                    {
+                        self.tell(Event::Vacated(grant(*framework, role, *agent, resources)));
+                    }
                 }
             }
             Change::Acknowledged { launch, .. } => {
@@ -264,6 +277,10 @@ impl Broker {
         }
         let mut left: BTreeMap<(AgentId, Role), (Resources, proffer_types::FrameworkId)> = BTreeMap::new();
         for live in offers.iter().flatten() {
+            if live.offer.allotment.is_some() {
+                self.tell(Event::Declined { grant: granted(&live.offer), filter_ms });
+                continue;
+            }
             let key = (live.offer.agent, live.offer.role.clone());
             let (sum, _) = left.entry(key).or_insert_with(|| (Resources::new(), live.offer.framework));
             sum.add(&granted(&live.offer).resources).expect("offers of one agent are parts of its total");

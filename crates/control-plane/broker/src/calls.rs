@@ -82,9 +82,9 @@ impl Broker {
                     self.answer_done(registry, reply, result);
                 }
             }
-            Call::SetDemand { call, role, demand } => {
+            Call::SetDemand { call, role, demand, queue } => {
                 if !self.answered(registry, reply, &call) {
-                    let result = self.set_demand(registry, &call, role, demand);
+                    let result = self.set_demand(registry, sight, &call, role, demand, queue);
                     self.answer_done(registry, reply, result);
                 }
             }
@@ -388,6 +388,9 @@ impl Broker {
                 let why = match self.offers.get(id) {
                     None => "it was used, declined, rescinded or has expired",
                     Some(live) if live.offer.framework != framework => "it is another framework's",
+                    Some(live) if crate::holds::overstays(&live.offer, &part.operations, self.now) => {
+                        "its room is held for later, and a task has no time limit that ends it by then"
+                    }
                     Some(_) => continue,
                 };
                 self.give_back_part(framework, part);

@@ -162,6 +162,10 @@ impl Broker {
     pub(crate) fn return_converted(&mut self, registry: &Registry, offers: Vec<LiveOffer>, filter_ms: u64) {
         let mut sums = BTreeMap::new();
         for LiveOffer { offer, .. } in offers {
+            if offer.allotment.is_some() {
+                self.tell(Event::Returned(crate::offers::granted(&offer)));
+                continue;
+            }
             let sum: &mut Resources = sums.entry((offer.agent, offer.framework, offer.role)).or_default();
             sum.add(&offer.resources).expect("offers of one agent are parts of its total");
         }

@@ -5,22 +5,24 @@ use std::collections::BTreeMap;
 use proffer_allocator::Event;
 use proffer_registry::Registry;
 use proffer_types::command::{CallId, Rejection};
-use proffer_types::demand::Demand;
+use proffer_types::demand::{Demand, QueueEntry};
 use proffer_types::event::Refused;
-use proffer_types::{AgentId, FrameworkId, Role};
+use proffer_types::{AgentId, FrameworkId, Role, Sight};
 
 use crate::Broker;
 
 /// What frameworks still want and have not been offered, in the roles in which they have stated it.
-pub type Demands = BTreeMap<FrameworkId, BTreeMap<Role, Demand>>;
+pub type Demands = BTreeMap<FrameworkId, BTreeMap<Role, Vec<Demand>>>;
 
 impl Broker {
     pub(crate) fn set_demand(
         &mut self,
         registry: &Registry,
+        sight: &Sight,
         call: &CallId,
         role: Role,
         demand: Option<Demand>,
+        entries: Vec<QueueEntry>,
     ) -> Result<(), Refused> {
         let framework = call.framework;
         self.check_session(registry, framework, call.session)?;
@@ -49,6 +51,9 @@ impl Broker {
                 _ => drop(calls.insert(role.clone(), *call)),
             }
         }
+        // Otherwise a team could call all its work a service, and take what is held for others.
+        let is_trusted = !entries.is_empty() && sight.check_every_role("a queue").is_ok();
+        self.tell(Event::QueueStated { framework, role: role.clone(), entries, is_trusted });
         self.tell(Event::DemandStated { framework, role, demand });
         Ok(())
     }
@@ -67,7 +72,7 @@ impl Broker {
         let mut demands = Demands::new();
         for wanting in self.allocator.wanting_clients() {
             if let Some(unmet) = wanting.unmet {
-                demands.entry(wanting.framework).or_default().insert(wanting.role, unmet);
+                demands.entry(wanting.framework).or_default().entry(wanting.role).or_default().push(unmet);
             }
         }
         demands

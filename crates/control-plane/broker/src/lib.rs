@@ -14,6 +14,7 @@ mod demand;
 mod effect;
 mod executors;
 mod frameworks;
+mod holds;
 mod maintenance;
 mod masters;
 mod networks;
@@ -436,5 +437,5 @@ fn grant(
     agent: AgentId,
     resources: &proffer_types::Resources,
 ) -> Grant {
-    Grant { framework, role: role.clone(), agent, resources: resources.clone() }
+    Grant { framework, role: role.clone(), agent, resources: resources.clone(), allotment: None }
 }

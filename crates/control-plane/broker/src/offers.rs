@@ -59,7 +59,8 @@ impl Broker {
     pub(crate) fn make_offers(&mut self, registry: &Registry) {
         self.rounds += 1;
         let seed = self.epoch.term.rotate_left(32) ^ self.rounds;
-        let mut grants = self.allocator.next(self.now, seed, OFFER_BUDGET);
+        let occupants = |agent| crate::holds::occupants(registry, agent, self.now);
+        let mut grants = self.allocator.next_with_holds(self.now, seed, OFFER_BUDGET, &occupants);
         grants.extend(self.revocable.next(self.now, seed));
         if grants.is_empty() {
             return;
@@ -81,6 +82,7 @@ impl Broker {
                 role: granted.role,
                 agent: granted.agent,
                 resources: granted.resources,
+                allotment: granted.allotment,
                 unavailability: agent.unavailability(ClusterTime(self.now)),
             };
             events.entry(offer.framework).or_default().push(offer.clone());
@@ -173,5 +175,8 @@ impl Broker {
 }
 
 pub(crate) fn granted(offer: &Offer) -> proffer_allocator::Grant {
-    grant(offer.framework, &offer.role, offer.agent, &offer.resources)
+    proffer_allocator::Grant {
+        allotment: offer.allotment.clone(),
+        ..grant(offer.framework, &offer.role, offer.agent, &offer.resources)
+    }
 }

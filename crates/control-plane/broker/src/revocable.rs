@@ -66,6 +66,14 @@ impl Pool {
                 demand.shapes.retain(|shape| !shape.resources.is_empty());
             }
         }
+        if let Event::QueueStated { framework, role, entries, .. } = &mut event {
+            let mut entries = Vec::from_iter(entries.extract_if(.., |it| it.is_revocable()));
+            entries.iter_mut().for_each(|it| it.demand = demand_on_pool(&it.demand));
+            self.allocator.apply(
+                now,
+                &Event::QueueStated { framework: *framework, role: role.clone(), entries, is_trusted: false },
+            )?;
+        }
         if let Event::FrameworkRemoved { framework } = event {
             self.takers.remove(&framework);
         }

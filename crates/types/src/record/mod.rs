@@ -14,7 +14,7 @@ pub use backlog::Backlog;
 pub use grant::{Grant, GrantExpression, Rights};
 pub use network_options::{DEFAULT_SEGMENT, LoopbackPort, NetworkOptions};
 pub use options::{HOST_GATEWAY, MountOptions, RunOptions, is_subpath};
-pub use spec::{ExecutorSpec, TaskSpec};
+pub use spec::{ExecutorSpec, Lifetime, TaskSpec};
 pub(crate) use status::DEVICES_BYTES_MAX;
 pub use status::{Observed, Payload, Status};
 pub(crate) use task::status_accessors;

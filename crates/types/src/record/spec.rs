@@ -38,6 +38,7 @@ pub struct TaskSpec {
     /// Its shared devices, capabilities and privileges. Set them with [`Self::set_host_access`].
     pub host_access: HostAccess,
     pub traffic: Traffic,
+    pub lifetime: Lifetime,
     pub options: RunOptions,
     pub spelling: Spelling,
 }
@@ -50,6 +51,22 @@ pub struct ExecutorSpec {
 }
 
 /// An empty command with the default settings.
+/// Whether a task is meant to end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Lifetime {
+    Unknown = 0,
+    /// Room can be held for others where it runs.
+    Job = 1,
+    /// Its room is kept for its successor.
+    Service = 2,
+}
+
+impl From<i32> for Lifetime {
+    fn from(number: i32) -> Self {
+        [Self::Job, Self::Service].into_iter().find(|it| *it as i32 == number).unwrap_or(Self::Unknown)
+    }
+}
+
 impl Default for TaskSpec {
     fn default() -> Self {
         Self {
@@ -74,6 +91,7 @@ impl Default for TaskSpec {
             membership: None,
             host_access: HostAccess::default(),
             traffic: Traffic::default(),
+            lifetime: Lifetime::Unknown,
             options: RunOptions::default(),
             spelling: Spelling::default(),
         }
@@ -112,10 +130,16 @@ impl TaskSpec {
         self.needs.iter().any(|need| need == feature)
     }
 
+    /// How long it can run, including the grace period of its kill.
+    pub fn time_limit_ms(&self) -> Option<u64> {
+        (self.max_completion_ms > 0).then(|| self.max_completion_ms.saturating_add(self.kill_grace_ms))
+    }
+
     /// The lowest level of a log that may have it.
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
+            _ if self.lifetime != Lifetime::Unknown => level::V0_5,
             _ if self.traffic != Traffic::default() || self.options != RunOptions::default() => level::V0_5,
             _ if self.has_need(features::NAMED_NETWORKS) || self.has_need(features::HOST_ACCESS) => {
                 level::V0_4

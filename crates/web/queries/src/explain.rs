@@ -41,7 +41,7 @@ enum Kind {
     Headroom,
     Earmarked,
     Gang,
-    KeptForGang,
+    Kept,
     NoShapeFits,
     Held,
     Behind,
@@ -65,7 +65,7 @@ impl Kind {
             Self::Headroom => "headroom",
             Self::Earmarked => "earmarked",
             Self::Gang => "gang",
-            Self::KeptForGang => "kept_for_gang",
+            Self::Kept => "kept_for_gang",
             Self::NoShapeFits => "demand_does_not_fit",
             Self::TooLarge => "too_large",
             Self::Reserved => "reserved",
@@ -344,12 +344,9 @@ fn judge(
         Verdict::GangDoesNotFit { placed, wanted } => {
             (Kind::Gang, format!("It needs {wanted} instances at once, and {placed} fit now."))
         }
-        Verdict::KeptForGang { framework, .. } => (
-            Kind::KeptForGang,
-            format!(
-                "{} comes first, and is collecting {host} to launch all its tasks at once.",
-                other(view, *framework)
-            ),
+        Verdict::Held { framework, .. } => (
+            Kind::Kept,
+            format!("{} comes first, and room on {host} is held for it.", other(view, *framework)),
         ),
         Verdict::NothingFree | Verdict::BelowMinimum(_) | Verdict::NoShapeFits(_)
             if offers().next().is_some() =>
@@ -424,7 +421,7 @@ fn title(kind: Kind, agents: u64) -> String {
         Kind::Headroom => format!("{count} {is} kept for guarantees"),
         Kind::Earmarked => format!("{count} {is} kept for a role that preempted"),
         Kind::Gang => format!("{count} cannot hold all its tasks at once"),
-        Kind::KeptForGang => format!("{count} {is} kept for another framework"),
+        Kind::Kept => format!("{count} {is} kept for another framework"),
         Kind::NoShapeFits => format!("{count} {has} too little free"),
         Kind::TooLarge => format!("{count} {is} too small"),
         Kind::Reserved => format!("{count} {is} reserved for other roles"),
@@ -473,7 +470,7 @@ fn advice(kind: Kind, wants: Option<&Resources>, view: &View) -> Option<String> 
         Kind::Constraints => "relax its constraints, or add agents that meet them".into(),
         Kind::Limit => quota::limit_advice("ROLE"),
         Kind::Headroom => quota::HEADROOM_ADVICE.into(),
-        Kind::Earmarked | Kind::KeptForGang => "wait: what the other does not use is offered again".into(),
+        Kind::Earmarked | Kind::Kept => "wait: what the other does not use is offered again".into(),
         Kind::BelowMinimum | Kind::InUse | Kind::Gang | Kind::NoShapeFits => {
             "wait until tasks end, or add agents".into()
         }

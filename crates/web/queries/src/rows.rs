@@ -246,7 +246,19 @@ pub fn framework_row(view: &View, framework: &Framework) -> FrameworkRow {
     if !view.registry.sees_all() {
         info.roles = view.registry.roles_of(framework).cloned().collect();
     }
-    let mut demand = view.demands.get(&framework.id).cloned().unwrap_or_default();
+    // The released row has one demand for each role.
+    let merged = |all: &[proffer_types::demand::Demand]| proffer_types::demand::Demand {
+        shapes: all
+            .iter()
+            .flat_map(|it| &it.shapes)
+            .take(proffer_types::demand::SHAPES_MAX)
+            .cloned()
+            .collect(),
+        gang: matches!(all, [only] if only.gang),
+    };
+    let all = view.demands.get(&framework.id).into_iter().flatten();
+    let mut demand =
+        std::collections::BTreeMap::from_iter(all.map(|(role, all)| (role.clone(), merged(all))));
     demand.retain(|role, _| info.roles.contains(role));
     // Up to 100,000 IDs, which would not fit into a page.
     demand.values_mut().flat_map(|demand| &mut demand.shapes).for_each(|shape| shape.avoid.clear());

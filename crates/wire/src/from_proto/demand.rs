@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use proffer_types::AgentId;
 use proffer_types::call::Call;
 use proffer_types::constraint::{Constraint, Operator};
-use proffer_types::demand::{Demand, PATTERNS_MAX, Shape, check_sizes};
+use proffer_types::demand::{Demand, PATTERNS_MAX, Purpose, QueueEntry, Shape, check_sizes};
 
 use super::calls::call_id;
 use super::resources::{Attributions, resources};
 use crate::common::v1 as pb;
 use crate::content::content_hash;
 use crate::malformed::{Malformed, Path, Problems, parse};
-use crate::scheduler::v1::SetDemandRequest;
+use crate::scheduler::v1::{self as scheduler, SetDemandRequest};
 
 /// Converts a SetDemand.
 pub fn set_demand(mut request: SetDemandRequest) -> Result<Call, Malformed> {
@@ -24,17 +24,53 @@ pub fn set_demand(mut request: SetDemandRequest) -> Result<Call, Malformed> {
             Some(given) => Some(demand(given, &Path::Root.field("demand"), problems)?),
             None => None,
         };
-        Some(Call::SetDemand { call: call?, role: role?, demand })
+        Some(Call::SetDemand { call: call?, role: role?, demand, queue: queue(request.queue, problems)? })
     })
 }
 
-/// Stops at the first invalid constraint, and compiles each pattern once, which bounds the time that a call can take.
+fn queue(given: Vec<scheduler::QueueEntry>, problems: &mut Problems) -> Option<Vec<QueueEntry>> {
+    let shapes = || given.iter().flat_map(|entry| &entry.demand).flat_map(|demand| &demand.shapes);
+    if let Err(error) =
+        check_sizes(shapes().count().max(given.len()), shapes().map(|it| it.constraints.len()).sum())
+    {
+        return problems.invalid(Path::Root.field("queue"), error.reason);
+    }
+    let (mut queue, mut patterns) = (Vec::new(), BTreeMap::new());
+    for (i, given) in given.into_iter().enumerate() {
+        let purpose = match given.purpose() {
+            scheduler::Purpose::Replacement => Purpose::Replacement,
+            scheduler::Purpose::Service => Purpose::Service,
+            scheduler::Purpose::Unspecified => Purpose::Batch,
+        };
+        let at = Path::Root.item("queue", i);
+        let demand =
+            with_patterns(given.demand.unwrap_or_default(), &mut patterns, &at.field("demand"), problems)?;
+        let mut entry = QueueEntry::new(given.tag, demand);
+        (entry.time_limit_ms, entry.purpose) = (given.time_limit_ms, purpose);
+        queue.push(entry);
+    }
+    match QueueEntry::validate(&queue) {
+        Ok(()) => Some(queue),
+        Err(error) => problems.invalid(Path::Root.field("queue"), error),
+    }
+}
+
 pub(crate) fn demand(given: pb::Demand, at: &Path<'_>, problems: &mut Problems) -> Option<Demand> {
+    with_patterns(given, &mut BTreeMap::new(), at, problems)
+}
+
+/// Stops at the first invalid constraint, and compiles each pattern once, which bounds the time that a call can take.
+fn with_patterns(
+    given: pb::Demand,
+    patterns: &mut BTreeMap<String, Constraint>,
+    at: &Path<'_>,
+    problems: &mut Problems,
+) -> Option<Demand> {
     let constraints = given.shapes.iter().map(|shape| shape.constraints.len()).sum();
     if let Err(error) = check_sizes(given.shapes.len(), constraints) {
         return problems.invalid(at.field("shapes"), error.reason);
     }
-    let mut patterns: BTreeMap<String, Constraint> = BTreeMap::new();
+
     let mut shapes = Vec::new();
     for (i, shape) in given.shapes.into_iter().enumerate() {
         let at = at.item("shapes", i);
@@ -92,8 +128,15 @@ mod tests {
         let sent = Some(Demand { shapes: vec![shape], gang: true });
         let call =
             CallId { framework: FrameworkId(1), session: SessionId(2), seq: 1, done_below: 1, content: 0 };
-        let request = to_proto::set_demand(&call, &Role::star(), sent.as_ref());
-        assert!(matches!(set_demand(request.clone()), Ok(Call::SetDemand { demand, .. }) if demand == sent));
+        let mut entries = [QueueEntry::new(7, sent.clone().unwrap())];
+        (entries[0].time_limit_ms, entries[0].purpose) = (Some(9), Purpose::Service);
+        let request = to_proto::set_demand(&call, &Role::star(), sent.as_ref(), &entries);
+        assert!(
+            matches!(set_demand(request.clone()), Ok(Call::SetDemand { demand, queue, .. }) if demand == sent && queue == entries)
+        );
+        entries[0].tag = 0;
+        let untagged = set_demand(to_proto::set_demand(&call, &Role::star(), None, &entries)).unwrap_err();
+        assert_eq!(untagged.to_string(), "queue: entry 0: must have a tag other than 0");
 
         let refusal = |change: &dyn Fn(&mut Vec<pb::Shape>)| {
             let mut request = request.clone();

@@ -43,6 +43,7 @@ pub(crate) fn offer_ids(
 pub(crate) fn host_offer(offer: pb::Offer, at: &Path<'_>, problems: &mut Problems) -> Option<HostOffer> {
     let all = [offer.resources, offer.claimed].concat();
     Some(HostOffer {
+        tag: offer.tag,
         id: offer_id(offer.id, at.field("id"), problems)?,
         agent: AgentId(id(offer.agent_id, at.field("agent_id"), problems)?),
         role: role(&offer.role, at.field("role"), problems)?,

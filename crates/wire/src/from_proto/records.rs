@@ -271,6 +271,7 @@ pub(crate) fn task_spec(
         executor,
         more_health: more_health?,
         report_checks: container::report_checks(given.report_checks, &at, problems)?,
+        lifetime: given.lifetime.into(),
         traffic: super::discovery::traffic(given.traffic, &at.field("traffic"), problems)?,
         options: super::options::run_options(given.run_options, &at, problems)?,
         data: given.data.into(),

@@ -100,6 +100,7 @@ pub(crate) fn task_spec(
         needs: needs?.into_iter().collect(),
         labels: labels?,
         discovery: discovery?,
+        lifetime: spec.lifetime.into(),
         traffic: super::discovery::traffic(spec.traffic, &at.field("traffic"), problems)?,
         options: super::options::run_options(spec.run_options, at, problems)?,
         container: container?,

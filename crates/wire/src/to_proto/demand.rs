@@ -2,17 +2,34 @@
 
 use proffer_types::Role;
 use proffer_types::command::CallId;
-use proffer_types::demand::{Demand, Shape};
+use proffer_types::demand::{Demand, Purpose, QueueEntry, Shape};
 
 use crate::common::v1 as pb;
-use crate::scheduler::v1::SetDemandRequest;
+use crate::scheduler::v1::{self as scheduler, SetDemandRequest};
 
 /// A SetDemand.
-pub fn set_demand(call: &CallId, role: &Role, stated: Option<&Demand>) -> SetDemandRequest {
+pub fn set_demand(
+    call: &CallId,
+    role: &Role,
+    stated: Option<&Demand>,
+    queue: &[QueueEntry],
+) -> SetDemandRequest {
+    let entry = |entry: &QueueEntry| scheduler::QueueEntry {
+        tag: entry.tag,
+        demand: Some(demand(&entry.demand)),
+        time_limit_ms: entry.time_limit_ms,
+        purpose: match entry.purpose {
+            Purpose::Replacement => scheduler::Purpose::Replacement,
+            Purpose::Service => scheduler::Purpose::Service,
+            _ => scheduler::Purpose::Unspecified,
+        }
+        .into(),
+    };
     SetDemandRequest {
         call: Some(super::call_header(call)),
         role: role.to_string(),
         demand: stated.map(demand),
+        queue: queue.iter().map(entry).collect(),
     }
 }
 

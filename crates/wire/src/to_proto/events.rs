@@ -59,6 +59,7 @@ pub fn snapshot_end(index: u64) -> pb::Event {
 /// New offers, each with what its agent says of itself.
 pub fn offers<'a>(offers: impl IntoIterator<Item = (&'a Offer, &'a AgentInfo)>) -> pb::Event {
     let offer = |(offer, info): (&Offer, &AgentInfo)| pb::Offer {
+        tag: offer.allotment.as_ref().map_or(0, |it| it.tag),
         id: Some(offer_id(offer.id)),
         agent_id: offer.agent.0,
         role: offer.role.as_str().into(),

@@ -185,6 +185,7 @@ pub(crate) fn task_spec(spec: &TaskSpec, level: u32) -> pb::TaskSpec {
         host_access: (is_typed && spec.host_access != HostAccess::default())
             .then(|| tasks::host_access(&spec.host_access)),
         discovery: super::discovery::discovery(&spec.discovery),
+        lifetime: spec.lifetime as i32,
         traffic: super::discovery::traffic(&spec.traffic),
         run_options: super::options::run_options(&spec.options),
         container: container::container(&spec.container),

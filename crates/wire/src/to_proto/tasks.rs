@@ -26,6 +26,7 @@ pub fn task_spec(spec: &TaskSpec) -> pb::TaskSpec {
         membership: spec.membership.as_ref().map(membership),
         host_access: (spec.host_access != HostAccess::default()).then(|| host_access(&spec.host_access)),
         discovery: super::discovery::discovery(&spec.discovery),
+        lifetime: spec.lifetime as i32,
         traffic: super::discovery::traffic(&spec.traffic),
         run_options: super::options::run_options(&spec.options),
         container: container::container(&spec.container),

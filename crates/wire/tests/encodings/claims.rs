@@ -128,7 +128,7 @@ fn older_frameworks_see_only_what_they_can_use() {
     }
     let (id, framework, agent, role) =
         (OfferId::default(), FrameworkId(1), AgentId(3), name().role().clone());
-    let offer = Offer { id, framework, role, agent, resources, unavailability: None };
+    let offer = Offer { id, framework, role, agent, resources, unavailability: None, allotment: None };
     let Some(pb::event::Event::Offers(sent)) = to_proto::offers([(&offer, &AgentInfo::default())]).event
     else {
         panic!("no offers")

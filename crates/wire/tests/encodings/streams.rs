@@ -138,6 +138,7 @@ fn agents_and_masters_understand_each_other() {
 fn frameworks_hear_what_is_told() {
     let info = AgentInfo { hostname: "h".into(), ..AgentInfo::default() };
     let given = Offer {
+        allotment: None,
         id: offer(1),
         framework: FrameworkId(7),
         role: Role::star(),

@@ -81,8 +81,13 @@ fn free_resources_are_reserved_while_others_are_used_and_offered() {
 #[test]
 fn a_volume_is_offered_even_if_the_agent_is_full() {
     let (mut engine, data) = with_volume("cpus:2", &["other", "db"]);
-    let task =
-        Grant { framework: framework(0), role: role("other"), agent: agent(0), resources: r("cpus:2") };
+    let task = Grant {
+        framework: framework(0),
+        role: role("other"),
+        agent: agent(0),
+        resources: r("cpus:2"),
+        allotment: None,
+    };
     engine.tell(0, Event::Used(task));
     let grants = engine.round(0);
     assert_eq!((to(&grants), &grants[0].resources), (vec![1], &data));

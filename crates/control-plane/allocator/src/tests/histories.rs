@@ -194,7 +194,7 @@ impl Dealer {
             66..=67 => {
                 let (framework, role, agent) = (self.some_framework(), self.some_role(), self.some_agent());
                 let whole = self.some_total();
-                let grant = Grant { framework, role, agent, resources: self.part(&whole) };
+                let grant = Grant { framework, role, agent, resources: self.part(&whole), allotment: None };
                 Event::Used(grant)
             }
             68..=75 => match self.used() {
@@ -213,7 +213,13 @@ impl Dealer {
             96 => {
                 // Something that is not held.
                 let (framework, role, agent) = (self.some_framework(), self.some_role(), self.some_agent());
-                Event::Returned(Grant { framework, role, agent, resources: r("cpus:100;disk:1TiB") })
+                Event::Returned(Grant {
+                    framework,
+                    role,
+                    agent,
+                    resources: r("cpus:100;disk:1TiB"),
+                    allotment: None,
+                })
             }
             100.. => {
                 use Service::{Full, Last, New, Part, Trial};

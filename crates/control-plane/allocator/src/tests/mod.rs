@@ -2,6 +2,7 @@
 
 mod conversions;
 mod histories;
+mod holds;
 mod policies;
 mod reference;
 mod sharing;

@@ -157,11 +157,11 @@ fn check_queries(engine: &Allocator, reference: &Reference, id: AgentId, at: &st
 
 #[test]
 fn the_engine_agrees_with_the_reference_under_quotas_demand_and_earmarks() {
-    let mut seen = [0; 5];
+    let mut seen = [0; 4];
     for seed in 0..150 {
-        let Reference { cuts, overtakes, fitted, gangs, holds, .. } = history(seed);
-        seen.iter_mut().zip([cuts, overtakes, fitted, gangs, holds]).for_each(|(sum, more)| *sum += more);
+        let Reference { cuts, overtakes, fitted, gangs, .. } = history(seed);
+        seen.iter_mut().zip([cuts, overtakes, fitted, gangs]).for_each(|(sum, more)| *sum += more);
     }
     // What never happens is not tested.
-    assert!(seen.iter().zip([4_000, 150, 300, 3, 30]).all(|(seen, least)| *seen > least), "{seen:?}");
+    assert!(seen.iter().zip([4_000, 150, 300, 3]).all(|(seen, least)| *seen > least), "{seen:?}");
 }

@@ -83,16 +83,13 @@ pub(super) struct Reference {
     stated: BTreeMap<Client, demand::Stated>,
     /// Gangs that did not fit since the last event.
     stuck: BTreeSet<Client>,
-    /// For whom agents are held, until when, and the most instances that have fitted.
-    hold: Option<(Client, u64, u64)>,
-    rests: BTreeMap<Client, u64>,
+
     /// How often a quota or an earmark cut an offer, and how often a role went first because of one.
     pub(super) cuts: u64,
     pub(super) overtakes: u64,
-    /// Grants for stated demand, gangs on several agents, and holds.
+    /// Grants for stated demand, and gangs on several agents.
     pub(super) fitted: u64,
     pub(super) gangs: u64,
-    pub(super) holds: u64,
 }
 
 fn path(client: &Client) -> Vec<String> {
@@ -170,6 +167,9 @@ impl Reference {
 
     fn take_event(&mut self, event: &Event) -> bool {
         match event {
+            Event::QueueStated { .. } | Event::Vacated(_) => {
+                unreachable!("`holds.rs` has the histories with these")
+            }
             Event::AgentAdded { agent, total } => {
                 let new = Agent {
                     total: total.clone(),
@@ -449,22 +449,14 @@ impl Reference {
             live.extend((1..=path.len()).map(|n| path[..n].to_vec()));
         }
         self.counts.retain(|at, _| live.contains(at));
-        self.rests.retain(|client, _| clients.contains(client));
+
         let frameworks = &self.frameworks;
         self.stated
             .retain(|client, _| frameworks.get(&client.0).is_some_and(|f| f.roles.contains_key(&client.1)));
-        self.end_hold_unless(true);
     }
 
     fn is_gang(&self, client: &Client) -> bool {
         self.wants(client) && self.stated.get(client).is_some_and(|stated| stated.demand.gang)
-    }
-
-    fn end_hold_unless(&mut self, lasts: bool) {
-        if self.hold.as_ref().is_some_and(|(client, ..)| !lasts || !self.is_gang(client)) {
-            self.hold = None;
-            self.stuck.clear();
-        }
     }
 
     fn wants(&self, client: &Client) -> bool {

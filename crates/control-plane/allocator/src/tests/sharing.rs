@@ -236,52 +236,6 @@ fn only_more_demand_ends_a_filter() {
 }
 
 #[test]
-fn two_large_gangs_finish_against_a_stream_of_small_tasks() {
-    let mut engine = cluster(&["cpus:4"; 4]);
-    ["stream", "x", "y"].into_iter().zip(0..).for_each(|(path, n)| engine.join(n, path));
-    engine.state(0, false, &[shape("cpus:1", 1_000)]);
-    engine.state(1, true, &[]);
-    engine.state(2, true, &[]);
-    let tasks = |grants: Vec<Grant>| {
-        grants.into_iter().flat_map(|g| vec![part(&g, "cpus:1"); g.resources.cpus_milli() as usize / 1_000])
-    };
-    let mut running: Vec<Grant> = tasks(engine.launch_all(0)).collect();
-    engine.state(1, true, &[shape("cpus:4", 3)]);
-    engine.state(2, true, &[shape("cpus:4", 3)]);
-    let mut started = Vec::new();
-    // The oldest task ends each second.
-    for second in 1..60 {
-        engine.tell(second * 1_000, Event::Returned(running.remove(0)));
-        let grants = engine.launch_all(second * 1_000);
-        started.extend([1, 2].map(|n| (n, cpus(&grants, n))).into_iter().filter(|(_, cpus)| *cpus > 0));
-        running.extend(tasks(grants));
-    }
-    assert_eq!(started, [(1, 12), (2, 12)]);
-    assert_eq!(running.iter().filter(|task| task.framework == framework(0)).count(), 16);
-}
-
-#[test]
-fn a_gang_that_makes_no_progress_releases_the_agents() {
-    let mut engine = cluster(&["cpus:4"; 2]);
-    engine.join(1, "service");
-    engine.state(1, false, &[shape("cpus:1", 1)]);
-    engine.launch_all(0);
-    engine.join(2, "gang");
-    engine.state(2, true, &[shape("cpus:4", 2)]);
-    engine.state(1, false, &[shape("cpus:1", 1)]);
-    assert_eq!(engine.round(0), []);
-    assert_eq!(engine.verdict(2, 0), Verdict::GangDoesNotFit { placed: 1, wanted: 2 });
-    assert_eq!(engine.verdict(1, 0), Verdict::KeptForGang { framework: framework(2), role: role("gang") });
-    assert_eq!(engine.next_wakeup_ms(), Some(30_000));
-    assert_eq!(cpus(&engine.round(30_000), 1), 1);
-
-    // Nothing is held for a gang that is larger than the cluster.
-    engine.state(2, true, &[shape("cpus:4", 3)]);
-    engine.state(1, false, &[shape("cpus:1", 2)]);
-    assert_eq!(cpus(&engine.round(500_000), 1), 1);
-}
-
-#[test]
 fn an_earmark_lasts_until_its_role_launches_or_it_expires() {
     for launches in [true, false] {
         let mut engine = cluster(&["cpus:4"]);

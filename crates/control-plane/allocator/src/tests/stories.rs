@@ -25,7 +25,13 @@ fn join(engine: &mut Allocator, n: u64, roles: &[&str]) {
 }
 
 fn grant(framework_n: u64, path: &str, agent_n: u64, text: &str) -> Grant {
-    Grant { framework: framework(framework_n), role: role(path), agent: agent(agent_n), resources: r(text) }
+    Grant {
+        framework: framework(framework_n),
+        role: role(path),
+        agent: agent(agent_n),
+        resources: r(text),
+        allotment: None,
+    }
 }
 
 pub(super) fn decline(grant: &Grant, filter_ms: u64) -> Event {

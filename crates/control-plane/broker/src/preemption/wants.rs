@@ -12,6 +12,8 @@ use crate::Broker;
 /// A framework without demand counts only after it has wanted offers for this long. One that has just subscribed or
 /// revived may be about to state its demand or to get an offer.
 const SETTLE_MS: u64 = 500;
+/// Each demand costs a pass over the agents, and one role's queue must not use up the budget of a plan.
+const DEMANDS_MAX: usize = 32;
 
 /// What a framework has done with its offers in one role.
 #[derive(Debug, Default)]
@@ -85,7 +87,10 @@ impl Broker {
     /// What the frameworks in roles with a guarantee want. Roles whose preemption is paused are left out.
     pub fn wants(&self) -> Vec<Want> {
         let preemptor = &self.preemptor;
-        let clients = self.allocator.wanting_clients().into_iter();
+        let all = self.allocator.wanting_clients();
+        let clients = all
+            .chunk_by(|a, b| (a.framework, &a.role) == (b.framework, &b.role))
+            .flat_map(|own| own.iter().take(DEMANDS_MAX).cloned());
         let clients = clients
             .filter(|it| preemptor.is_guaranteed(&it.role) && !preemptor.is_paused(&it.role, self.now));
         let wants = clients.filter_map(|client| {

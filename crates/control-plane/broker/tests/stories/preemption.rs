@@ -58,7 +58,7 @@ impl Filled {
     fn demand(&mut self, count: u32) {
         let shapes = vec![Shape::new(Resources::parse(ONE).expect(ONE), count)];
         let demand = Some(Demand { shapes, gang: false });
-        self.h.call(Call::SetDemand { call: self.web.call_id(), role: web(), demand });
+        self.h.call(Call::SetDemand { queue: Vec::new(), call: self.web.call_id(), role: web(), demand });
     }
 
     /// Lets time pass while the agent answers pings.
@@ -141,7 +141,7 @@ fn what_is_freed_first_is_kept_until_the_whole_shape_fits() {
         shapes: vec![Shape::new(Resources::parse("cpus:2;mem:2GiB").expect("two"), 1)],
         gang: false,
     };
-    f.h.call(Call::SetDemand { call: f.web.call_id(), role: web(), demand: Some(demand) });
+    f.h.call(Call::SetDemand { queue: Vec::new(), call: f.web.call_id(), role: web(), demand: Some(demand) });
     f.pass(1_000);
     f.h.status(&f.agent, f.tasks[3], 2, TaskState::Finished);
     f.pass(1_000);

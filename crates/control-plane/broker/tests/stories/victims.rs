@@ -285,6 +285,7 @@ fn free_reserved_and_offered_resources_come_before_kills() {
     lab.quota("web", "cpus:3", "");
     lab.run(0, "batch", "a=cpus:1 b=cpus:1");
     let offer = Offer {
+        allotment: None,
         id: OfferId::default(),
         framework: FrameworkId(1),
         role: role("batch"),

@@ -126,7 +126,7 @@ pub(super) fn of_agent(count: &dyn Fn(Test<'_>) -> usize) -> Vec<Cause> {
         }),
         ("demand_does_not_fit", "Nothing that they ask for fits.", &|it| matches!(it, V::NoShapeFits(_))),
         ("gang", "A framework waits until all its tasks fit at once.", &|it| {
-            matches!(it, V::GangDoesNotFit { .. } | V::KeptForGang { .. })
+            matches!(it, V::GangDoesNotFit { .. } | V::Held { .. })
         }),
     ];
     let found = all.into_iter().map(|(kind, text, test)| (kind, text, count(test) as u64));

@@ -141,12 +141,12 @@ impl Reference {
         part
     }
 
-    /// Where a gang's instances fit: into what is free, or into the agents' totals.
-    fn place(&self, client: &Client, on_totals: bool) -> BTreeMap<AgentId, Part> {
+    /// Where a gang's instances fit.
+    fn place(&self, client: &Client) -> BTreeMap<AgentId, Part> {
         let free = |id: &AgentId| self.agents[id].free().unwrap_or_default();
         let ready = self.agents.iter().filter(|(_, agent)| agent.reach == Reach::Ready).map(|(id, _)| *id);
-        let agents: Vec<AgentId> = ready.filter(|id| on_totals || self.is_enough(&free(id))).collect();
-        let mut room = self.room(&client.1, Some(&agents[..]).filter(|_| !on_totals));
+        let agents: Vec<AgentId> = ready.filter(|id| self.is_enough(&free(id))).collect();
+        let mut room = self.room(&client.1, Some(&agents[..]));
         let mut parts: BTreeMap<AgentId, Part> = BTreeMap::new();
         for at in 0..self.stated[client].demand.shapes.len() {
             for id in &agents {
@@ -155,56 +155,35 @@ impl Reference {
                 };
                 let placed = parts.values().flat_map(|part| &part.1).filter(|of| **of == at).count() as u64;
                 let part = parts.entry(*id).or_default();
-                let all = if on_totals { self.agents[id].total.clone() } else { free(id) };
+                let all = free(id);
                 let usable = self.usable(&client.1, *id, &all.checked_sub(&part.0).unwrap(), &room);
                 let drawn = fill(part, shape, &usable, self.stated[client].unmet(at) - placed);
                 room.iter_mut().for_each(|(kind, room)| *room -= sum(&drawn, kind, false));
             }
         }
         parts.retain(|_, part| !part.1.is_empty());
-        for (id, part) in parts.iter_mut().filter(|_| !on_totals) {
+        for (id, part) in &mut parts {
             add_claims(part, &for_role(&free(id), &client.1));
         }
         parts
     }
 
-    /// Whether a gang could use an agent now, or may wait for it.
+    /// Whether a gang could use an agent now.
     pub(super) fn concerns_gang(&self, client: &Client, id: AgentId, usable: &Resources) -> bool {
-        let fits = |all: &Resources| !self.pack(client, id, all, true).1.is_empty();
-        let waits = self.hold.as_ref().map_or_else(|| !self.rests(client), |hold| hold.0 == *client);
-        fits(usable) || waits && fits(&for_role(&self.agents[&id].total, &client.1))
-    }
-
-    fn rests(&self, client: &Client) -> bool {
-        self.rests.get(client).is_some_and(|until_ms| self.now_ms < *until_ms)
+        !self.pack(client, id, usable, true).1.is_empty()
     }
 
     /// The parts of a gang, if all of it fits.
     pub(super) fn try_gang(&mut self, client: &Client) -> BTreeMap<AgentId, Part> {
         let count =
             |parts: &BTreeMap<AgentId, Part>| parts.values().map(|part| part.1.len() as u64).sum::<u64>();
-        let (parts, wanted) = (self.place(client, false), self.stated[client].all_unmet());
+        let (parts, wanted) = (self.place(client), self.stated[client].all_unmet());
         if count(&parts) == wanted {
-            self.rests.remove(client);
             self.gangs += u64::from(parts.len() > 1);
             return parts;
         }
         self.stuck.insert(client.clone());
-        let until_ms = self.now_ms + self.policy.gang_hold_ms;
-        let starts = self.hold.is_none() && !self.rests(client);
-        if starts {
-            self.rests.insert(client.clone(), until_ms);
-        }
-        if (starts && count(&self.place(client, true)) == wanted)
-            || self
-                .hold
-                .as_ref()
-                .is_some_and(|(holder, _, placed)| holder == client && count(&parts) > *placed)
-        {
-            self.hold = Some((client.clone(), until_ms, count(&parts)));
-            self.rests.insert(client.clone(), until_ms + self.policy.gang_pause_ms);
-            self.holds += 1;
-        }
+
         BTreeMap::new()
     }
 }

@@ -31,7 +31,7 @@ impl Reference {
         self.agents
             .values_mut()
             .for_each(|agent| agent.earmarks.retain(|_, (_, until_ms)| now_ms < *until_ms));
-        self.end_hold_unless(self.hold.as_ref().is_some_and(|(_, until_ms, _)| now_ms < *until_ms));
+
         let mut grants = Vec::new();
         for agent in agents {
             while self.allocate_on(*agent, &mut grants) {}
@@ -77,10 +77,9 @@ impl Reference {
             let parts: Vec<(AgentId, Part)> = if self.limit(client, id, &left).is_none() {
                 continue;
             } else if self.is_gang(client) {
-                let holds = self.hold.as_ref().is_some_and(|hold| hold.0 == *client);
                 match (self.concerns_gang(client, id, &usable), self.stuck.contains(client)) {
                     (true, false) => self.try_gang(client).into_iter().collect(),
-                    (true, true) if holds => return false,
+
                     _ => continue,
                 }
             } else if self.stated.contains_key(client) {
@@ -170,7 +169,7 @@ impl Reference {
             stated.cover(id, &shapes);
             self.fitted += 1;
         }
-        self.end_hold_unless(true);
-        Grant { framework: client.0, role: client.1.clone(), agent: id, resources }
+
+        Grant { framework: client.0, role: client.1.clone(), agent: id, resources, allotment: None }
     }
 }

@@ -1,0 +1,77 @@
+//! Keeps the room of a service's instance from its end until its framework has had time to ask for a successor.
+
+use proffer_types::{FrameworkId, Quantities, Resources, Role};
+
+use crate::holds::{less, plus, scalars};
+use crate::{Allocator, Grant};
+
+const KEPT_MS: u64 = 5_000;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Vacancy {
+    pub(crate) owner: (FrameworkId, Role),
+    resources: Resources,
+    until_ms: u64,
+}
+
+impl Allocator {
+    pub(crate) fn vacate(&mut self, at: u32, grant: &Grant) {
+        let (owner, until_ms) = ((grant.framework, grant.role.clone()), self.now_ms + KEPT_MS);
+        let resources = scalars(&grant.resources);
+        self.count_vacant(&owner, &resources, Quantities::saturating_add);
+        self.agent_mut(at).vacancies.push(Vacancy { owner, resources, until_ms });
+        self.wheel.entry(until_ms).or_default().insert(at);
+    }
+
+    /// The newest are used first, so that one without a successor expires even while others come and go.
+    pub(crate) fn fill_vacancies(&mut self, at: u32, launched: &Grant) {
+        if self.agent(at).vacancies.is_empty() {
+            return;
+        }
+        let (owner, all) = ((launched.framework, launched.role.clone()), scalars(&launched.resources));
+        let mut rest = all.clone();
+        for vacancy in self.agent_mut(at).vacancies.iter_mut().rev().filter(|it| it.owner == owner) {
+            (vacancy.resources, rest) = (less(&vacancy.resources, &rest), less(&rest, &vacancy.resources));
+            if rest.is_empty() {
+                break;
+            }
+        }
+        self.count_vacant(&owner, &less(&all, &rest), Quantities::without);
+        self.end_vacancies(at, 0);
+    }
+
+    /// Drops those that are filled, or that end by `time_ms`.
+    pub(crate) fn end_vacancies(&mut self, at: u32, time_ms: u64) {
+        let Some(agent) = self.agents[at as usize].as_mut().filter(|it| !it.vacancies.is_empty()) else {
+            return;
+        };
+        for ended in Vec::from_iter(
+            agent.vacancies.extract_if(.., |it| it.until_ms <= time_ms || it.resources.is_empty()),
+        ) {
+            self.count_vacant(&ended.owner, &ended.resources, Quantities::without);
+        }
+        self.holds.is_stale = true;
+        self.release_room([at]);
+    }
+
+    fn count_vacant(
+        &mut self,
+        owner: &(FrameworkId, Role),
+        resources: &Resources,
+        how: fn(&Quantities, &Quantities) -> Quantities,
+    ) {
+        let Some(amounts) = resources.unreserved_part() else { return };
+        let sum = how(&self.vacant.remove(owner).unwrap_or_default(), amounts);
+        self.vacant.extend((!sum.is_empty()).then(|| (owner.clone(), sum)));
+    }
+
+    /// The sum of an agent's vacancies, except those of one client.
+    pub(crate) fn vacancies(&self, at: u32, except: Option<u32>) -> Resources {
+        let others = self
+            .agent(at)
+            .vacancies
+            .iter()
+            .filter(|it| !except.is_some_and(|client| self.client(client).is(&it.owner)));
+        others.fold(Resources::new(), |sum, it| plus(sum, &it.resources))
+    }
+}
