@@ -6,7 +6,7 @@ The guide is docs/python.md. The generated protocol messages are in `proffer.com
 from . import aio, blocking
 from .errors import Closed, Completed, Ended, Fenced, NoLeader, OutcomeUnknown, ProfferError, Refused
 from .events import Disconnected, Event, Notice, Offers, Rescinded, Subscribed, Synced, Update
-from .model import HostAccess, Membership, Offer, Options, StateEntry, Task, TaskSpec, TaskState, command
+from .model import HostAccess, Membership, Offer, Options, StateEntry, Task, TaskSpec, TaskState, command, queue_entry
 from .plan import Plan
 
 __all__ = [
@@ -38,4 +38,5 @@ __all__ = [
     "aio",
     "blocking",
     "command",
+    "queue_entry",
 ]

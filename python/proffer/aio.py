@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 import socket
 from collections.abc import Iterable, Mapping, Sequence
 from types import MappingProxyType
@@ -40,6 +41,7 @@ class Scheduler:
         self._tasks = Tasks()
         self._snapshot: list[pb.Task] = []
         self._in_hand: Task | None = None
+        self._queues: dict[str, pb.SetDemandRequest] = {}
         self._acks: dict[int, Position] = {}
         self._acknowledging: asyncio.Task[None] | None = None
 
@@ -126,6 +128,8 @@ class Scheduler:
         match event.WhichOneof("event"):
             case "subscribed":
                 self._snapshot = []
+                for role in self._queues:
+                    self._session.spawn(self._restate(role))
                 return Subscribed(event.subscribed.framework_id)
             case "snapshot":
                 self._snapshot.extend(event.snapshot.tasks)
@@ -236,6 +240,25 @@ class Scheduler:
         """Resumes offers in these roles (default: all), including those that were declined."""
         self._set_suppressed(_roles(roles), False)
         await self.call("Revive", pb.ReviveRequest(roles=_roles(roles)))
+
+    async def set_queue(self, role: str, entries: Iterable[pb.QueueEntry] | None) -> None:
+        """Asks only for the offers that these entries need, in order. Room is held for one that does not fit yet.
+
+        Call it again after each launch. None restores ordinary offers, of which some can also arrive after a reconnect.
+        """
+        demand = None if entries is None else common.Demand()
+        request = pb.SetDemandRequest(role=role, demand=demand, queue=entries)
+        earlier, self._queues[role] = self._queues.get(role, pb.SetDemandRequest(role=role)), request
+        try:
+            await self._restate(role)
+        except Refused:
+            if self._queues[role] is request:
+                self._queues[role] = earlier
+            raise
+
+    async def _restate(self, role: str) -> None:
+        """Only the leader knows the queues. A call writes its header into the request, so each gets a copy."""
+        await self.call("SetDemand", copy.deepcopy(self._queues[role]))
 
     def _set_suppressed(self, roles: list[str], suppressed: bool) -> None:
         """Only the leader knows what is suppressed, so each subscription states it again."""

@@ -5,6 +5,8 @@ import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
+from proffer.scheduler.v1 import scheduler_pb2 as pb
+
 from . import aio
 from .errors import Closed, Refused
 from .events import Event
@@ -105,6 +107,9 @@ class Scheduler:
 
     def revive(self, roles: Sequence[str] = ()) -> None:
         _wait(self._inner.revive(roles))
+
+    def set_queue(self, role: str, entries: Iterable[pb.QueueEntry] | None) -> None:
+        _wait(self._inner.set_queue(role, entries))
 
     def kill(self, task_id: str, grace: float | None = None) -> None:
         _wait(self._inner.kill(task_id, grace))

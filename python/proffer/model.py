@@ -14,6 +14,8 @@ TaskSpec: TypeAlias = common.TaskSpec
 Membership: TypeAlias = common.NetworkMembership
 HostAccess: TypeAlias = common.HostAccess
 MIB = 1 << 20
+# The masters' default.
+_KILL_GRACE_MS = 5_000
 
 
 @dataclass(frozen=True)
@@ -99,6 +101,11 @@ class Offer:
     @property
     def role(self) -> str:
         return self.raw.role
+
+    @property
+    def tag(self) -> int:
+        """The entry of the queue that it is for; 0 for an ordinary offer."""
+        return self.raw.tag
 
     @property
     def attributes(self) -> dict[str, str | float]:
@@ -191,6 +198,21 @@ def command(
         # Masters before 0.5 would ignore the fields. This makes them refuse the task.
         spec.needs.append("spec_fields")
     return spec
+
+
+def queue_entry(
+    tag: int, spec: TaskSpec, count: int = 1, *, gang: bool = False, constraints: Sequence[str] = ()
+) -> pb.QueueEntry:
+    """Asks for room for `count` tasks, for `set_queue`. `tag` is any number above 0, and comes back as `Offer.tag`.
+
+    With `gang`, all of them are offered in one event, or none. A spec with `max_completion_ms` can use room that is held for later.
+    """
+    entry = pb.QueueEntry(tag=tag, demand=common.Demand(gang=gang))
+    entry.demand.shapes.add(resources=spec.resources, count=count, constraints=constraints)
+    if spec.max_completion_ms:
+        grace = spec.kill_grace_ms if spec.HasField("kill_grace_ms") else _KILL_GRACE_MS
+        entry.time_limit_ms = spec.max_completion_ms + grace
+    return entry
 
 
 def _amounts(resources: Iterable[common.Resource]) -> Counter[str]:

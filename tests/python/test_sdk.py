@@ -202,6 +202,16 @@ class Secured(unittest.TestCase):
                 self.assertRaises(proffer.Fenced, third.put_state, {"late": "x"})
                 fourth.teardown()
 
+    def test_each_entry_of_a_queue_gets_its_own_offers(self) -> None:
+        spec = proffer.command("true", cpus=0.1)
+        with blocking.Scheduler.connect(None, "queue", proffer.Options(suppressed=True)) as scheduler:
+            scheduler.set_queue("*", [proffer.queue_entry(1, spec, 9_999, gang=True), proffer.queue_entry(2, spec)])
+            self.assertRaises(proffer.Refused, scheduler.set_queue, "*", [proffer.queue_entry(0, spec)])
+            scheduler.revive()
+            offers = next(event.offers for event in scheduler if isinstance(event, proffer.Offers))
+            self.assertEqual([(offer.tag, offer.cpus) for offer in offers], [(2, 0.1)])
+            scheduler.teardown()
+
     def test_calls_that_start_while_the_stream_ends_report_its_cause(self) -> None:
         async def run() -> list[object]:
             async with await aio.Scheduler.connect(None, "late", proffer.Options(suppressed=True)) as first:
