@@ -10,6 +10,7 @@ mod gpus;
 mod images;
 mod input;
 mod job_commands;
+mod job_queue;
 mod jobs;
 mod labels;
 mod lifecycle;

@@ -259,6 +259,7 @@ impl Active {
         };
         let rollouts = Box::pin(crate::api::rollouts::run(services.clone()));
         let autoscaler = Box::pin(crate::autoscale::run(term.clone(), services.clone()));
+        let output = Box::pin(crate::jobs::output::keep_last_lines(jobs.client.clone(), identity.framework));
         let growth = Box::pin(crate::growth::run(admin.clone(), services.clone()));
         let mut workers = JoinSet::new();
         let (edge_calls, calls) = mpsc::unbounded_channel();
@@ -301,6 +302,7 @@ impl Active {
                 never = autoscaler => match never {},
                 never = settings => match never {},
                 never = growth => match never {},
+                never = output => match never {},
             }
         };
         Ok((active, Box::pin(background)))
@@ -335,7 +337,14 @@ impl Active {
                         self.term.handle.agent_address(offer.agent),
                     );
                 }
-                self.offers.held.extend(offers);
+                for offer in offers {
+                    if self.term.handle.offer_tag(offer.id).is_some() {
+                        &mut self.offers.queued
+                    } else {
+                        &mut self.offers.held
+                    }
+                    .push(offer);
+                }
             }
             ClusterEvent::Rescinded(ids) => self.offers.held.retain(|offer| !ids.contains(&offer.id)),
             ClusterEvent::AgentLost { .. } | ClusterEvent::AgentUnavailability { .. } => {
@@ -344,6 +353,7 @@ impl Active {
             }
             ClusterEvent::Disconnected => {
                 self.offers.held.clear();
+                self.offers.queued.clear();
                 self.jobs.on_disconnected();
                 self.synced = false;
             }
@@ -406,10 +416,12 @@ impl Active {
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Call::Kill(task.clone())));
         let requests = proffer_deployments::requests(&plan, &self.tasks.actual);
+        let has_queues = self.launcher.cluster_version >= proffer_types::level::V0_5;
         let place = |offers: &[_]| self.launcher.place(offers, &plan, &self.desired, &mut self.tasks, now);
-        let ([packages, jobs], placed) = (self.offers.share(requests, place), self.launcher.placed);
+        let ([packages, jobs], placed) =
+            (self.offers.share(requests, has_queues, place), self.launcher.placed);
         self.packages.offer(packages);
-        self.jobs.offer(self.tasks.actual.cluster(), jobs);
+        self.jobs.offer(self.tasks.actual.cluster(), jobs, has_queues);
         self.metrics.planning.observe(&[], began.elapsed());
         self.metrics.launches.add(&[], placed as f64);
         self.metrics.state_bytes.set(&[], self.term.store.used().total.bytes as f64);

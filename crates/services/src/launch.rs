@@ -130,6 +130,7 @@ fn steps(
     {
         spec.resources = resources;
         if cluster_version >= proffer_types::level::V0_5 {
+            spec.lifetime = proffer_types::record::Lifetime::Service;
             spec.traffic = task_spec::traffic(&launch.service.spec);
             spec.options.tolerated_failures = task_spec::tolerated_failures(&launch.service.spec);
         }

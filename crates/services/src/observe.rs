@@ -63,6 +63,11 @@ fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes
         lent: reservations.iter().fold(plain(&row.used), |rest, it| rest.without(&amounts(&it.used))),
         volumes: Default::default(),
         disconnected: !row.connected,
+        // In whole seconds, because the wall time of a window differs a little from one list to the next.
+        maintenance_ms: row
+            .windows
+            .first()
+            .map(|it| it.begins_ms.saturating_sub(it.notice_ms) / 1_000 * 1_000),
         contact,
         unreachable: row.state == Reachability::Unreachable,
         draining: row.drain.is_some(),

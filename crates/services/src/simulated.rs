@@ -58,23 +58,27 @@ pub(crate) fn scenario<F: Future<Output = Fallible> + 'static>(define: fn(Store)
 }
 
 async fn define(store: Store) -> Fallible {
-    let stored = services::load(&store, proffer_marathon::Options::default()).await?;
-    if stored.tree().services().is_empty() {
-        let apps = [
-            json!({"id": "/web", "cmd": "serve", "cpus": 0.5, "mem": 64, "instances": 5,
+    let apps = [
+        json!({"id": "/web", "cmd": "serve", "cpus": 0.5, "mem": 64, "instances": 5,
                    "healthChecks": [{"protocol": "MESOS_TCP", "portIndex": 0}]}),
-            json!({"id": "/spread", "cmd": "serve", "cpus": 0.1, "mem": 64, "instances": 3,
+        json!({"id": "/spread", "cmd": "serve", "cpus": 0.1, "mem": 64, "instances": 3,
                    "constraints": [["hostname", "UNIQUE"]]}),
-            json!({"id": "/db", "cmd": "serve", "cpus": 1, "mem": 128, "instances": 2, "container": {"type": "MESOS",
+        json!({"id": "/db", "cmd": "serve", "cpus": 1, "mem": 128, "instances": 2, "container": {"type": "MESOS",
                    "volumes": [{"containerPath": "data", "mode": "RW", "persistent": {"size": 100}}]}}),
-        ];
+    ];
+    deploy(&store, &apps).await
+}
+
+pub(crate) async fn deploy(store: &Store, apps: &[serde_json::Value]) -> Fallible {
+    let stored = services::load(store, proffer_marathon::Options::default()).await?;
+    if stored.tree().services().is_empty() {
         let mut edit = stored.edit(now_ms());
-        for app in &apps {
+        for app in apps {
             edit.put(parse_app(app, &PathId::root()).expect("a valid app").0);
         }
         let request = Request { now: now_ms(), author: "test".into(), ..Request::default() };
         let desired = stored.submit(edit.finish().expect("a valid tree"), &request).expect("no deployment").0;
-        services::commit(&store, &stored, &desired, true).await?;
+        services::commit(store, &stored, &desired, true).await?;
     }
     Ok(())
 }

@@ -43,6 +43,8 @@ impl DataOrder {
 pub enum Target {
     /// A task, and so its agent.
     Task { framework: FrameworkId, task: TaskId },
+    /// A task that only `proffer-services` remembers.
+    Ended { role: proffer_types::Role, task: TaskId, agent: AgentId, launch: LaunchId },
     /// An agent as a whole.
     Agent(AgentId),
     /// A persistent volume, and so its agent.
@@ -115,6 +117,10 @@ pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, A
                 });
             }
             return Ok((LaunchId(0), volume.agent));
+        }
+        Target::Ended { role, agent, launch, .. } => {
+            seen.sight().check(needed(action), Object::Role { role, own: false, user: None })?;
+            return Ok((*launch, *agent));
         }
         Target::Task { framework, task } => (*framework, task),
     };

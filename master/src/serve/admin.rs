@@ -5,7 +5,7 @@ use proffer_types::command::Rejection;
 use proffer_types::event::DataAction;
 use proffer_types::record::Task;
 use proffer_types::{
-    Action, Agent, AgentId, ErrorReason, Framework, FrameworkId, LaunchId, MasterId, Object, Sight, level,
+    Action, Agent, AgentId, ErrorReason, Framework, FrameworkId, MasterId, Object, Sight, level,
 };
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::admin::v1::admin_service_server::AdminService;
@@ -27,7 +27,7 @@ use super::scheduler::settle;
 use super::{connection, watch, why};
 use crate::audit::Audit;
 use crate::backup;
-use crate::driver::{DataOrder, Handle, Target, View, Wish};
+use crate::driver::{Handle, View, Wish};
 use crate::events::Cursor;
 use crate::rows;
 use crate::security::Keeper;
@@ -46,12 +46,18 @@ pub(crate) struct Admin {
     handle: Handle,
     keeper: Keeper,
     relay: Relay,
+    proxy: super::proxy::Proxy,
 }
 
 impl Admin {
-    pub(crate) fn new(handle: Handle, keeper: Keeper, audit: Option<Audit>) -> Self {
+    pub(crate) fn new(
+        handle: Handle,
+        keeper: Keeper,
+        proxy: super::proxy::Proxy,
+        audit: Option<Audit>,
+    ) -> Self {
         let relay = Relay::new(handle.clone(), audit);
-        Self { handle, keeper, relay }
+        Self { handle, keeper, relay, proxy }
     }
 
     async fn view(&self, sight: Sight, read: ReadOptions) -> Result<View, Status> {
@@ -538,14 +544,7 @@ impl AdminService for Admin {
         &self,
         request: Request<pb::ReadLogsRequest>,
     ) -> Result<Response<Self::ReadLogsStream>, Status> {
-        let sight = connection(&request)?.sight();
-        let (framework, task, range) = parsed(from_proto::read_logs(request.into_inner()))?;
-        // The launch is filled in where the task is looked up.
-        let first = to_proto::data_request(LaunchId(0), range);
-        let target = Target::Task { framework, task };
-        let order = DataOrder { target, action: DataAction::ReadLogs, first };
-        let link = self.relay.open_with(sight, order).await?;
-        Ok(Response::new(relay::show(link, relay::logs_response)))
+        super::logs::read(&self.relay, &self.proxy, request).await.map(Response::new)
     }
 
     async fn watch_events(

@@ -11,6 +11,7 @@ mod body;
 mod gate;
 mod images;
 mod listing;
+mod logs;
 mod mesos;
 mod networks;
 pub(crate) mod pack;
@@ -200,11 +201,12 @@ impl Server {
         let scheduler = scheduler::Scheduler::new(handle.clone(), keeper.clone(), heartbeat_ms);
         let keys = agent_keys::KeyNews::new(security.clone(), keeper.clone());
         let agent = agent::Agents::new(handle.clone(), keeper.clone(), keys, audit.clone());
-        let admin = Admin::new(handle.clone(), keeper.clone(), audit.clone());
+        let proxy = proxy::Proxy::new(handle.clone(), audit.clone());
+        let admin = Admin::new(handle.clone(), keeper.clone(), proxy.clone(), audit.clone());
         let scaler = crate::scaling::Scaler::start(handle.clone(), scaling);
         let scaling = scaling::Scaling { scaler, security: security.clone() };
         let gate = Gate::new();
-        let proxy = proxy::Proxy::new(handle.clone(), audit.clone());
+
         let metrics = Default::default();
         let driver = Arc::new(mesos::Backend { handle: handle.clone(), audit: audit.clone() });
         let backend = web::Backend {

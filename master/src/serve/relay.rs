@@ -113,6 +113,7 @@ impl Relay {
         let cell = seen.cluster().unwrap_or_default().tag();
         let target = match &order.target {
             Target::Task { framework, task } => format!("{}/{task}", framework.text(cell)),
+            Target::Ended { task, .. } => task.to_string(),
             Target::Agent(agent) => agent.text(cell),
             Target::Volume { name, .. } => name.to_string(),
         };

@@ -9,13 +9,13 @@ use crate::volumes::web::{page, send, submit};
 use crate::{LIMIT, good};
 
 /// Creates a job that runs a shell script.
-async fn create(cli: &Cli<'_>, flags: &str, script: &str) -> String {
+pub(super) async fn create(cli: &Cli<'_>, flags: &str, script: &str) -> String {
     let words = ["job", "create"].into_iter().chain(flags.split(' ')).chain(["--", "sh", "-c", script]);
     good(cli.0.run(LIMIT, &Vec::from_iter(words)).await)
 }
 
 /// Waits until the newest run of a job has this status, and returns it.
-async fn newest(cli: &Cli<'_>, job: &str, status: &str) -> Value {
+pub(super) async fn newest(cli: &Cli<'_>, job: &str, status: &str) -> Value {
     until(&format!("a run of {job} that is {status}"), LIMIT, async || {
         let run = cli.json(&format!("job runs {job}")).await["runs"].get(0)?.clone();
         (run["status"] == status).then_some(run)

@@ -186,7 +186,7 @@ fn command(rng: &mut Rng) -> String {
         14 => format!("proffer reservation remove {role} --agent {agent}"),
         15 => format!("timeout 1 proffer run -d --role {role} --cpus {cpus} --mem 32MiB -- sleep 5"),
         16 | 17 => format!(
-            "proffer job create eng.j{n} --force --{} 3 --cpus {cpus} --mem 32MiB -- sleep 5; proffer job run eng.j{n}",
+            "proffer job create eng.j{n} --force --priority {size} --{} 3 --cpus {cpus} --mem 32MiB -- sleep 5; proffer job run eng.j{n}",
             rng.one_of(&["array", "gang"])
         ),
         _ => format!(
@@ -251,6 +251,13 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
             "{history}"
         );
         teams.ok("ads", "proffer network create second --role ads").await;
+        // Requests that wait behind a job that never ends.
+        for (id, cpus, priority) in
+            [("endless", 0.1, 1_000), ("whole", 2.0, 999), ("most", 1.5, 998), ("small", 0.1, 0)]
+        {
+            teams.ok("eng", &format!("proffer job create eng.{id} --cpus {cpus} --priority {priority} -- sleep 3600; proffer job run eng.{id}")).await;
+        }
+        teams.ok("ads", "proffer job create ads.due --cpus 0.5 --priority -1000 -- true; proffer job run ads.due --wait").await;
         teams
             .ok("ads", "proffer service run ads/api --cpus 0.05 --mem 32MiB --ports 1 --wait -- sleep 3600")
             .await;
@@ -347,12 +354,25 @@ async fn jobs_stay_within_their_team() {
         ("plain", "use an id such as eng.plain"),
         ("eng.a --secret ads/key", "ads"),
         ("eng.a --user root", "root"),
+        ("eng.a --role ads/x", "must begin with `ads.`"),
+        ("ads.a --role ads/x", "may not add jobs"),
         ("eng.a --after ads.sum", "there is no job `ads.sum`"),
     ] {
         let ran = teams.sh("eng", &format!("proffer job create {arguments} -- true")).await;
         assert!(ran.code != Some(0) && ran.stderr.contains(cause), "{arguments}: {ran:?}");
     }
     assert_eq!(teams.ok("eng", "proffer -q job list").await, "");
+    assert!(
+        teams
+            .sh("eng", "proffer job create eng.over --cpus 1.9 -- true; proffer job run eng.over")
+            .await
+            .stderr
+            .contains("limit of cpus:1.5")
+    );
+    assert!(
+        teams.ok("eng", "proffer job queue").await.contains("quota")
+            && teams.ok("ads", "proffer -q job queue").await.is_empty()
+    );
 
     teams.ok("eng", "proffer job create eng.all --array 50 --cpus 0.5 --mem 32MiB -- sleep 3600").await;
     teams.ok("eng", "proffer job run eng.all").await;

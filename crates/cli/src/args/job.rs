@@ -28,6 +28,8 @@ pub(crate) enum JobVerb {
     /// List jobs.
     #[command(alias = "ls")]
     List,
+    /// List the runs that wait for room, in order, with what they lack.
+    Queue,
     /// Show a job, or one of its runs with the attempts.
     Show {
         #[command(flatten)]
@@ -43,6 +45,12 @@ pub(crate) enum JobVerb {
     Run {
         #[command(flatten)]
         id: JobId,
+        /// Set a variable for this run. Without a value, it has the one that it has here. May be repeated.
+        #[arg(short, long, value_name = "NAME=VALUE", value_parser = variable)]
+        env: Vec<(String, String)>,
+        /// Run only the indexes that did not succeed in the newest run, with that run's variables.
+        #[arg(long)]
+        failed: bool,
         /// Wait until the run ends, and exit with 0 only if it succeeds. Ctrl-C does not stop the run.
         #[arg(long)]
         wait: bool,
@@ -117,13 +125,13 @@ pub(crate) enum Concurrency {
     Replace,
 }
 
-const REFUSED: [&str; 9] =
-    ["name", "role", "ports", "publish", "shm_size", "interactive", "tty", "detach", "revocable"];
+const REFUSED: [&str; 7] = ["name", "ports", "publish", "shm_size", "interactive", "tty", "detach"];
 
 /// The hidden flags of `run` are parsed so that the refusal can say what to use instead.
 #[derive(Debug, Args)]
 #[command(
     mut_args(|arg| if REFUSED.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg }),
+    mut_arg("role", |arg| arg.hide_default_value(true).help("A role within the first part of the id, as in eng/alice")),
     mut_arg("array", |arg| arg.value_name("N").value_parser(array)),
     mut_arg("retries", |arg| arg.help("Retry each index, or the whole gang, up to N times after a failure, with a growing delay")),
     mut_arg("network", |arg| arg.value_name("host|bridge|NAME").help("`host`: the node's network; `bridge`: a private address; or a named network [default: host]")),
@@ -161,6 +169,12 @@ pub(crate) struct CreateArgs {
     /// The time limit of each attempt, as in 30m.
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
     pub(crate) timeout: Option<String>,
+    /// From -1000 to 1000. Within a role, higher numbers start first [default: 0].
+    #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
+    pub(crate) priority: Option<i32>,
+    /// Stop the array once N of its indexes have failed, after their retries.
+    #[arg(long, value_name = "N", requires = "array", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) max_failures: Option<u32>,
     /// Replace the job if it exists.
     #[arg(long)]
     pub(crate) force: bool,
@@ -176,6 +190,15 @@ pub(crate) fn job_id(text: &str) -> Result<String, String> {
     valid
         .then(|| text.into())
         .ok_or_else(|| "expected a-z, 0-9, hyphens and dots, as in eng.nightly-backup".into())
+}
+
+fn variable(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) => Ok((name.into(), value.into())),
+        None => std::env::var(text)
+            .map(|value| (text.into(), value))
+            .map_err(|_| "expected NAME=VALUE, or a variable that is set".into()),
+    }
 }
 
 fn run_id(text: &str) -> Result<String, String> {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use comfy_table::Color;
 use proffer_jobs::status::{
-    Attempt, Explanation, Job, JobDetail, Kind, Omitted, Run, Runs, Schedule, Status, Waiting,
+    Attempt, Explanation, Job, JobDetail, Kind, Omitted, Queued, Run, Runs, Schedule, Status, Waiting,
 };
 use proffer_types::states::JobState;
 
@@ -65,6 +65,37 @@ pub(crate) fn duration(ms: u64) -> String {
 fn schedule(schedule: &Schedule) -> String {
     let disabled = if schedule.enabled { "" } else { ", disabled" };
     clean(&format!("{} ({}{disabled})", schedule.cron, schedule.timezone))
+}
+
+impl Record for Queued {
+    const PLURAL: &'static str = "queue";
+    const COLUMNS: &'static [&'static str] =
+        &["JOB", "ROLE", "POSITION", "PRIORITY", "TASKS", "CREATED", "MISSING", "EXPECTED", "RUN"];
+    const OPTIONAL: &'static [&'static str] = &["RUN", "CREATED", "PRIORITY"];
+
+    fn id(&self) -> String {
+        self.job.clone()
+    }
+
+    fn row(&self, now_ms: u64) -> Vec<Cell> {
+        [
+            clean(&self.job),
+            clean(&self.role),
+            self.position.to_string(),
+            self.priority.to_string(),
+            self.waiting.to_string(),
+            ago(&self.created_at, now_ms),
+            or_dash(clean(&self.missing.join(", "))),
+            optional(self.expected_start_at.as_ref()),
+            clean(&self.run),
+        ]
+        .map(Cell::from)
+        .into()
+    }
+
+    fn details(&self) -> Vec<(&'static str, String)> {
+        vec![("job", clean(&self.job)), ("position", self.position.to_string())]
+    }
 }
 
 impl Record for Job {

@@ -92,6 +92,11 @@ impl Access {
         Ok(())
     }
 
+    pub(super) fn require_output(&self, role: &str) -> Result<(), Fault> {
+        in_role(role, |object| self.rights.authorize(&self.caller, Action::ReadOutput, object))?;
+        Ok(())
+    }
+
     pub(super) fn require_volumes(&self, role: &str) -> Result<(), Fault> {
         self.require(role)?;
         in_role(role, |object| self.rights.authorize(&self.caller, Action::ChangeVolumes, object))?;

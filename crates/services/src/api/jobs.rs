@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use proffer_client::api::Response;
 use proffer_client::rows::MasterRow;
-use proffer_jobs::status::{Explanation, Runs, Saved};
-use proffer_jobs::{Definition, Entry, Job, Jobs, Refusal, Report, Run, Schedule, parse_job};
+use proffer_jobs::status::{Explanation, Runs, Saved, Start};
+use proffer_jobs::{Definition, Entry, Job, Jobs, Refusal, Report, Run, Schedule, TaskName, parse_job};
 use proffer_marathon::repeated_keys;
 use proffer_types::{Role, level};
 use serde_json::json;
@@ -119,15 +119,37 @@ impl<'a> JobCall<'a> {
                 || self.call.parameter("role") == Some(team)
                 || !job.labels.settings().mounts.is_empty()
         };
+        let team = id.split_once('.').map_or(DEFAULT_ROLE, |(team, _)| team);
+        let label = format!("/labels/{}", proffer_marathon::labels::ROLE);
+        let asked = match (job.role()?, &known) {
+            (Some(role), Ok(own)) if role != *own => {
+                return Err(Fault::rule(
+                    &label,
+                    format!("the job has the role {own}, and keeps it; remove the job first"),
+                ));
+            }
+            (Some(role), Err(_)) if role.as_str().split('/').next() != Some(team) => {
+                return Err(Fault::rule(
+                    &label,
+                    format!("the id of a job in {role} must begin with `{}.`", role.team()),
+                ));
+            }
+            (None, _) => {
+                access.only_role().and_then(|own| Role::new(own).ok()).filter(|own| own.team() == team)
+            }
+            (asked, _) => asked,
+        };
+        let known = known.or_else(|missing| asked.filter(|_| mode != Mode::Replace).ok_or(missing));
         let role = match (known, id.split_once('.').filter(is_own)) {
             (Ok(role), _) => role,
             (Err(missing), _) if mode == Mode::Replace => return Err(missing),
             (Err(_), team) => Role::new(team.map_or(DEFAULT_ROLE, |(team, _)| team))
                 .map_err(|error| Fault::rule("/id", format!("its first word is not a role: {error}")))?,
         };
-        if let (Err(_), Some(own)) =
-            (access.require(role.as_str()), access.only_role().filter(|it| !it.contains('/')))
-        {
+        if let (Err(_), Some(own)) = (
+            access.require(role.as_str()),
+            access.only_role().map(proffer_marathon::team_of).filter(|own| *own != role.team()),
+        ) {
             let name = id.rsplit('.').next().unwrap_or_default();
             let caller = access.author();
             return Err(Fault::new(
@@ -167,9 +189,13 @@ impl<'a> JobCall<'a> {
     }
 
     pub(super) async fn start(&self, id: &str) -> Result<Arc<Run>, Fault> {
+        self.start_with(id, Start::default()).await
+    }
+
+    async fn start_with(&self, id: &str, start: Start) -> Result<Arc<Run>, Fault> {
         let started = self.edit(id, |jobs, entry, access, now| {
             require_launch(access, &entry.record.definition)?;
-            Ok(jobs.start(entry, access.author(), now)?)
+            Ok(jobs.start(entry, access.author(), start, now)?)
         });
         Ok(started.await?.active.pop().expect("the new run is the last"))
     }
@@ -198,8 +224,31 @@ impl<'a> JobCall<'a> {
         let (entry, created) = self.define(parsed.job, Some(parsed.schedules), mode).await?;
         let warnings = repeated_keys(&self.call.incoming.request.body).into_iter().chain(parsed.warnings);
         let misfit = proffer_jobs::fit_warning(&entry.record.definition, self.report().cluster);
-        let warnings = warnings.map(|warning| warning.to_string()).chain(misfit).collect();
+        // Only on request, because it costs the leader a pass over all tasks.
+        let limit =
+            if self.call.flag("quota", false)? { self.quota(&entry.record.definition).await } else { None };
+        let limit = limit
+            .filter(|it| it.cause == proffer_marathon::status::Cause::Limit)
+            .map(|it| format!("a run would wait. {}", it.message));
+        let warnings = warnings.map(|warning| warning.to_string()).chain(misfit).chain(limit).collect();
         ok(&Saved { job: self.report().detail(&entry, true), created, warnings })
+    }
+
+    /// The quota that keeps the next tasks of a job from starting.
+    async fn quota(&self, definition: &Definition) -> Option<proffer_deployments::Obstacle> {
+        quota::ask(&self.call.services.jobs.admin, &question(definition)?).await
+    }
+
+    /// `?framework=` is that of the task that the masters were asked for.
+    fn output(&self, id: &str) -> Reply {
+        let entry = self.job(id)?;
+        self.call.access.require_output(entry.role().as_str())?;
+        let is_own = self.call.parameter("framework")
+            == Some(&self.call.services.handle.identity().framework.0.to_string());
+        let name = self.call.parameter("task").and_then(TaskName::parse).filter(|_| is_own);
+        ok(&name
+            .and_then(|name| entry.output(&name))
+            .ok_or_else(|| Fault::new(404, "there is no record of this attempt"))?)
     }
 
     async fn explain(&self, entry: &Entry) -> Explanation {
@@ -208,18 +257,51 @@ impl<'a> JobCall<'a> {
         for (waiting, run) in
             runs.filter(|(it, _)| ["offers", "no_room"].contains(&&*it.cause)).take(QUESTIONS_MAX)
         {
-            let count = if let proffer_jobs::Layout::Gang(size) = run.layout { size } else { 1 };
-            let meaning = run.definition.as_ref().and_then(|definition| definition.meaning().ok());
-            let Some(question) = meaning.and_then(|(spec, _)| quota::question(spec, count.into())) else {
-                continue;
-            };
-            if let Some(obstacle) = quota::ask(&self.call.services.jobs.admin, &question).await {
+            if let Some(definition) = &run.definition
+                && let Some(obstacle) = self.quota(definition).await
+            {
                 (waiting.cause, waiting.message) = ("quota".into(), obstacle.message);
                 waiting.would_help = obstacle.help;
             }
         }
         explanation
     }
+}
+
+fn question(definition: &Definition) -> Option<(Role, proffer_types::Quantities)> {
+    let (spec, policy) = definition.meaning().ok().filter(|(_, policy)| !policy.is_revocable)?;
+    quota::question(spec, policy.layout.together().into())
+}
+
+/// `/proffer/v1/job-queue`. It is not below `jobs`, where `queue` can be a job's id.
+pub(super) async fn queue(call: &Call) -> Reply {
+    if call.method() != "GET" {
+        return Err(Fault::method("GET"));
+    }
+    let (jobs, mut answers) = (JobCall::new(call), std::collections::BTreeMap::new());
+    let mut queue = jobs.report().queue();
+    queue.retain(|row| call.access.sees(&row.role));
+    let mut rows = Vec::from_iter(&mut queue);
+    rows.sort_by_key(|row| row.position);
+    for row in rows {
+        let Some(question) =
+            jobs.job(&row.job)?.run(&row.run).and_then(|run| question(run.definition.as_ref()?))
+        else {
+            continue;
+        };
+        if !answers.contains_key(&question) && answers.len() < 2 * QUESTIONS_MAX {
+            let obstacle = quota::ask(&call.services.jobs.admin, &question).await;
+            answers.insert(
+                question.clone(),
+                obstacle.is_some_and(|it| it.cause != proffer_marathon::status::Cause::Preemption),
+            );
+        }
+        if answers.get(&question) == Some(&true) {
+            row.missing.push("quota".into());
+            row.expected_start_at = None;
+        }
+    }
+    ok(&json!({"queue": queue}))
 }
 
 pub(super) async fn route(call: &Call, segments: &[&str]) -> Reply {
@@ -243,6 +325,12 @@ pub(super) async fn route(call: &Call, segments: &[&str]) -> Reply {
         ("GET", [id, "explain"]) => ok(&jobs.explain(jobs.job(id)?).await),
         ("GET", [id, "runs"]) => ok(&report.runs(jobs.job(id)?)),
         ("POST", [id, "runs"]) => Ok(reply(201, &report.run(&*jobs.start(id).await?))),
+        // A route of its own, because earlier releases would ignore the body and run everything.
+        ("POST", [id, "start"]) => {
+            let start = serde_json::from_value(call.body()?).map_err(|error| Fault::new(400, error))?;
+            Ok(reply(201, &report.run(&*jobs.start_with(id, start).await?)))
+        }
+        ("GET", [id, "output"]) => jobs.output(id),
         ("GET", [id, "runs", run]) => {
             ok(&report.run(jobs.job(id)?.run(run).ok_or_else(|| missing_run(id, run))?))
         }
@@ -251,10 +339,12 @@ pub(super) async fn route(call: &Call, segments: &[&str]) -> Reply {
             let runs = jobs.stop(id, None).await?.iter().rev().map(|run| report.summary(run)).collect();
             ok(&Runs { runs, omitted: Vec::new() })
         }
-        (_, [] | [_, "explain"] | [_, "runs", _]) => Err(Fault::method("GET")),
+        (_, [] | [_, "explain" | "output"] | [_, "runs", _]) => Err(Fault::method("GET")),
         (_, [_]) => Err(Fault::method("GET, PUT, DELETE")),
         (_, [_, "runs"]) => Err(Fault::method("GET, POST")),
-        (_, [_, "pause" | "resume" | "stop"] | [_, "runs", _, "stop"]) => Err(Fault::method("POST")),
+        (_, [_, "pause" | "resume" | "start" | "stop"] | [_, "runs", _, "stop"]) => {
+            Err(Fault::method("POST"))
+        }
         _ => Err(call.no_route()),
     }
 }

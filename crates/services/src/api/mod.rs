@@ -74,6 +74,7 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "projects", rest @ ..] => Box::pin(projects::route(call, rest)).await,
         ["proffer", "v1", "resume"] => Box::pin(resume::route(call)).await,
         ["proffer", "v1", "dry-run", rest @ ..] => Box::pin(dry_run::route(call, rest)).await,
+        ["proffer", "v1", "job-queue"] => Box::pin(jobs::queue(call)).await,
         ["proffer", "v1", "jobs", rest @ ..] => Box::pin(jobs::route(call, rest)).await,
         ["metronome", rest @ ..] | rest @ ["v0" | "v1", ..] => Box::pin(metronome::route(call, rest)).await,
         ["v2", "events"] => Err(Fault::method("GET")),

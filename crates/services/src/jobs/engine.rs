@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use proffer_client::{Acknowledgement, CallError, Offer, TaskView};
-use proffer_cluster::Cluster;
-use proffer_jobs::{Jobs, Room, Task, TaskName, Tasks, Want, Wishes};
+use proffer_cluster::{Cluster, Requests};
+use proffer_jobs::{Jobs, Room, Task, TaskName, Tasks, Want};
 use proffer_types::TaskState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -45,9 +45,8 @@ pub(super) struct Engine {
     changes: Vec<(Arc<str>, Change)>,
     /// When the store last refused a change of these jobs.
     refused: BTreeMap<Arc<str>, u64>,
-    /// What was last requested, and for which runs.
-    wishes: Wishes,
-    waiting: BTreeSet<(Arc<str>, Arc<str>)>,
+    requested: Requests,
+    is_upgraded: bool,
     snapshots: watch::Sender<Arc<Snapshot>>,
 }
 
@@ -60,7 +59,7 @@ impl Engine {
         let (records, jobs) = JobRecords::load(&term.store, now_ms()).await?;
         let (snapshots, receiver) =
             watch::channel(Arc::new(Snapshot { jobs: jobs.clone(), tasks: Tasks::default() }));
-        let (tasks, unacknowledged, offers, changes, refused, wishes, waiting) = Default::default();
+        let (tasks, unacknowledged, offers, changes, refused, requested) = Default::default();
         let mut engine = Self {
             term,
             records,
@@ -72,8 +71,8 @@ impl Engine {
             offers,
             changes,
             refused,
-            wishes,
-            waiting,
+            requested,
+            is_upgraded: false,
             snapshots,
         };
         for (view, name) in views.iter().filter_map(|it| Some((it, TaskName::parse(it.task.as_str())?))) {
@@ -114,13 +113,16 @@ impl Engine {
                 self.is_synced = is_synced;
                 self.offers.clear();
             }
-            Message::Offers(offers) => self.offers.extend(offers),
+            Message::Offers(offers, is_upgraded) => {
+                self.offers.extend(offers);
+                self.is_upgraded = is_upgraded;
+            }
             Message::Change(id, change) => self.changes.push((id, change)),
         }
     }
 
     fn on_task(&mut self, name: TaskName, view: &TaskView) {
-        let known = self.tasks.0.get(&name).map(|task| task.host.clone());
+        let known = self.tasks.by_name.get(&name).map(|task| task.host.clone());
         let host = known.unwrap_or_else(|| self.cluster.borrow().host(view.agent).to_owned());
         let task =
             Task { launch: view.launch.0, status: view.status.clone(), ..Task::staged(view.agent, host) };
@@ -134,14 +136,15 @@ impl Engine {
             return Ok(TICK_MS);
         }
         anyhow::ensure!(!self.records.is_outdated(), "the masters were restored from a backup");
+        self.tasks.give_up(&self.jobs, now_ms());
         let has_edits = self.commit().await?;
         self.kill().await;
         let cluster = self.cluster.borrow().clone();
-        let mut wants = proffer_jobs::wants(&self.jobs, &self.tasks, now_ms());
+        let mut wants = proffer_jobs::wants(&self.jobs, &self.tasks, &cluster, now_ms());
         let has_answered = !self.offers.is_empty();
         if has_answered {
             self.answer(&wants, &cluster).await?;
-            wants = proffer_jobs::wants(&self.jobs, &self.tasks, now_ms());
+            wants = proffer_jobs::wants(&self.jobs, &self.tasks, &cluster, now_ms());
         }
         self.request(&wants, &cluster, has_answered);
         self.publish();
@@ -184,7 +187,7 @@ impl Engine {
         for (id, reply) in replies {
             reply(refused.get(&id).map_or(Ok(()), |error| Err(Error::Storage(error.to_string()))));
         }
-        let settled = self.unacknowledged.extract_if(.., |(name, _)| !self.tasks.0.contains_key(name));
+        let settled = self.unacknowledged.extract_if(.., |(name, _)| !self.tasks.by_name.contains_key(name));
         for (_, acknowledgement) in Vec::from_iter(settled) {
             acknowledgement.send().await;
         }
@@ -204,7 +207,9 @@ impl Engine {
     /// Uses or declines every offer.
     async fn answer(&mut self, wants: &[Want], cluster: &Cluster) -> Result<(), CallError> {
         let offers = std::mem::take(&mut self.offers);
-        let Answer { accepts, invalid, unused } = launch::answer(wants, &offers, cluster, &self.wishes.gangs);
+        let tag = |offer: &Offer| self.term.handle.offer_tag(offer.id);
+        let Answer { accepts, invalid, unused } =
+            launch::answer(wants, &offers, cluster, tag, self.is_upgraded);
         let sent = Vec::from_iter(accepts.into_iter().map(|accept| accept.send(&self.term.handle)));
         let (answers, ()) = tokio::join!(join_all(sent), calls::decline(&self.term.handle, unused, FILTER));
         for results in answers.into_iter().chain([Ok(invalid)]) {
@@ -226,15 +231,10 @@ impl Engine {
 
     /// After an Accept the demand is stated again even if it is the same, because the leader subtracts launches.
     fn request(&mut self, wants: &[Want], cluster: &Cluster, has_answered: bool) {
-        let mut wishes = proffer_jobs::wishes(wants, cluster, now_ms());
-        let key = |want: &Want| (Arc::clone(&want.run.job), Arc::clone(&want.run.id));
-        let earlier = std::mem::replace(&mut self.waiting, wants.iter().map(key).collect());
-        let new = wants.iter().filter(|want| !earlier.contains(&key(want)));
-        let revive = BTreeSet::from_iter(new.map(|want| want.definition.role.clone()));
-        if has_answered || !revive.is_empty() || wishes != self.wishes {
-            self.wishes.clone_from(&wishes);
-            wishes.requests.revive = revive;
-            self.term.report(Outcome::Request(Request::Jobs { wishes, has_launched: has_answered }));
+        let requests = proffer_jobs::requests(wants, cluster);
+        if has_answered || requests != self.requested {
+            self.requested.clone_from(&requests);
+            self.term.report(Outcome::Request(Request::Jobs { requests, has_launched: has_answered }));
         }
     }
 

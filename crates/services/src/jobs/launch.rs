@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::{Offer, Step};
-use proffer_cluster::{Cluster, pools};
+use proffer_cluster::{Cluster, Pools, pools, quantities};
 use proffer_jobs::{Launch, Layout, Task, TaskName, Want};
-use proffer_types::record::TaskSpec;
-use proffer_types::{OfferId, TaskId, TaskLaunch};
+use proffer_types::record::{Lifetime, TaskSpec};
+use proffer_types::{OfferId, Resources, TaskId, TaskLaunch};
 
 use crate::offers::{Accept, Cause, Draft, Refusal, Stock};
 use crate::task_spec;
@@ -25,18 +25,33 @@ pub(super) struct Answer {
     pub(super) unused: Vec<OfferId>,
 }
 
-pub(super) fn answer(wants: &[Want], offers: &[Offer], cluster: &Cluster, gangs: &[TaskName]) -> Answer {
+pub(super) fn answer(
+    wants: &[Want],
+    offers: &[Offer],
+    cluster: &Cluster,
+    tag: impl Fn(&Offer) -> Option<u64>,
+    is_upgraded: bool,
+) -> Answer {
     let free = |it: &Offer| proffer_jobs::Offer {
         agent: it.agent,
         role: it.role.clone(),
-        free: pools(&it.resources),
+        // An offer that was rescinded meanwhile has no tag.
+        tag: tag(it).or_else(|| is_upgraded.then_some(0)),
+        free: match cluster.agent(it.agent) {
+            // The per-agent services must ask for their room on a new agent first.
+            Some(agent) if agent.features.is_none() => Pools::new(),
+            _ if it.resources.has_revocable() => {
+                pools(&quantities([it.resources.cpus_milli(), it.resources.memory_bytes(), 0, 0]).into())
+            }
+            _ => pools(&it.resources),
+        },
         volumes: it
             .resources
             .volumes()
             .map(|(name, entry)| (name.to_string(), entry.attribution.is_shared()))
             .collect(),
     };
-    let launches = proffer_jobs::place(wants, &Vec::from_iter(offers.iter().map(free)), cluster, gangs);
+    let launches = proffer_jobs::place(wants, &Vec::from_iter(offers.iter().map(free)), cluster);
     // An offer can be in one call only, and a gang's call has nothing else. What is left out waits for the next offer.
     let (mut calls, mut used): (Vec<Vec<&Launch>>, _) = Default::default();
     let mut by_offer: BTreeMap<usize, Vec<&Launch>> = BTreeMap::new();
@@ -50,7 +65,8 @@ pub(super) fn answer(wants: &[Want], offers: &[Offer], cluster: &Cluster, gangs:
             calls.push(own.iter().collect());
         }
     }
-    let mut builder = Builder { wants, offers, cluster, specs: BTreeMap::new() };
+    let lifetime = if is_upgraded { Lifetime::Job } else { Lifetime::Unknown };
+    let mut builder = Builder { lifetime, wants, offers, cluster, specs: BTreeMap::new() };
     let (mut accepts, mut invalid) = (Vec::new(), Vec::new());
     for mut call in calls.into_iter().chain(by_offer.into_values()) {
         call.sort_by_key(|launch| launch.offer);
@@ -74,6 +90,7 @@ fn attempt(launch: &Launch, offer: &Offer) -> Attempt {
 }
 
 struct Builder<'a> {
+    lifetime: Lifetime,
     wants: &'a [Want],
     offers: &'a [Offer],
     cluster: &'a Cluster,
@@ -100,17 +117,27 @@ impl Builder<'_> {
     fn steps(&mut self, launch: &Launch, offer: &Offer, stock: &mut Stock) -> Result<Vec<Step>, String> {
         let (want, agent) = (&self.wants[launch.want], self.cluster.agent(offer.agent));
         let key = (launch.want, agent.is_none_or(|agent| !agent.uncontained));
-        let resources = stock.take(&launch.resources)?;
-        let spec = match self.specs.remove(&key) {
+        let resources =
+            match launch.resources.values().next().filter(|_| want.definition.policy().is_revocable) {
+                Some(amounts) => Resources::from(amounts.clone()).as_revocable(),
+                None => stock.take(&launch.resources)?,
+            };
+        let mut spec = match self.specs.remove(&key) {
             Some(spec) if spec.resources == resources => spec,
             Some(spec) => Arc::new(TaskSpec { resources, ..TaskSpec::clone(&spec) }),
             None => {
                 let spec =
                     task_spec::of_job(&want.definition, key.1).map_err(|invalid| invalid.to_string())?;
-                Arc::new(TaskSpec { resources, ..spec })
+                Arc::new(TaskSpec { resources, lifetime: self.lifetime, ..spec })
             }
         };
         self.specs.insert(key, Arc::clone(&spec));
+        if let Some(alias) = &launch.alias
+            && let Some(mut membership) = spec.membership.clone()
+        {
+            membership.aliases.push(alias.clone());
+            Arc::make_mut(&mut spec).join_network(&membership);
+        }
         let id = launch.name.to_string();
         let mut env = task_spec::launch_env(
             &spec,
@@ -119,6 +146,7 @@ impl Builder<'_> {
             agent.map_or(&offer.hostname, |agent| &agent.address),
         );
         env.extend(launch.env.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
+        env.extend(want.run.env.clone());
         let task = TaskLaunch {
             task_id: TaskId::new(&id).map_err(|error| format!("invalid task id: {error}"))?,
             name: launch.name.job.to_string(),

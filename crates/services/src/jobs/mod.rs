@@ -4,7 +4,10 @@
 //! result. An attempt that has neither a stored result nor a task was therefore never launched.
 
 mod engine;
+#[cfg(test)]
+mod full_cluster;
 mod launch;
+pub(crate) mod output;
 #[cfg(test)]
 mod tests;
 
@@ -36,7 +39,8 @@ enum Message {
     Gone(TaskName),
     /// Whether the tasks are known as the current leader has them.
     Synced(bool),
-    Offers(Vec<Offer>),
+    /// With whether the cluster's upgrade is finished.
+    Offers(Vec<Offer>, bool),
     Change(Arc<str>, Change),
 }
 
@@ -123,10 +127,10 @@ impl Link {
         self.client.send(Message::Synced(false));
     }
 
-    pub(crate) fn offer(&self, cluster: &Cluster, offers: Vec<Offer>) {
+    pub(crate) fn offer(&self, cluster: &Cluster, offers: Vec<Offer>, is_upgraded: bool) {
         self.cluster.send_replace(cluster.clone());
         if !offers.is_empty() {
-            self.client.send(Message::Offers(offers));
+            self.client.send(Message::Offers(offers, is_upgraded));
         }
     }
 }

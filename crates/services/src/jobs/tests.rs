@@ -28,7 +28,7 @@ async fn define(store: Store) -> Fallible {
         let entry = draft.define(Definition::new(parsed.job, role.clone()), Some(parsed.schedules), now_ms());
         let mut entry = entry.expect("a valid job");
         if entry.id() == "array" && entry.runs().next().is_none() {
-            entry = draft.start(&entry, "test".into(), now_ms()).expect("room for a run");
+            entry = draft.start(&entry, "test".into(), Default::default(), now_ms()).expect("room for a run");
         }
         draft.set(&entry.id().into(), Some(Arc::new(entry)));
     }

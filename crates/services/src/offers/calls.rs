@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use proffer_client::{CallError, Demand, Handle, Step};
+use proffer_client::{CallError, Demand, Handle, QueueEntry, Step};
 use proffer_cluster::Requests;
 use proffer_types::{FrameworkInfo, OfferId, Role, TaskId};
 use tokio::sync::mpsc;
@@ -100,7 +100,7 @@ struct Roles {
     open: BTreeSet<Role>,
     requests: Requests,
     /// What the leader was last told.
-    stated: BTreeMap<Role, Demand>,
+    stated: BTreeMap<Role, (Option<Demand>, Vec<QueueEntry>)>,
     /// Whether the leader has subtracted launches from that since, perhaps from another service with the same amounts.
     has_launched: bool,
 }
@@ -141,14 +141,22 @@ impl Roles {
 
     async fn state_demand(&mut self, handle: &Handle) -> Result<(), CallError> {
         self.stated.retain(|role, _| self.info.roles.contains(role));
-        for role in &self.info.roles {
-            let demand = self.requests.demand(role);
-            if demand.as_ref() != self.stated.get(role) || (self.has_launched && demand.is_some()) {
-                handle.set_demand(role, demand.clone()).await?;
-                self.stated.remove(role);
-                self.stated.extend(demand.map(|demand| (role.clone(), demand)));
-            }
-        }
+        let nothing = Default::default();
+        let all = self
+            .info
+            .roles
+            .iter()
+            .map(|role| (role.clone(), (self.requests.demand(role), self.requests.queue(role))));
+        let due = Vec::from_iter(all.filter(|(role, new)| {
+            new != self.stated.get(role).unwrap_or(&nothing) || (self.has_launched && *new != nothing)
+        }));
+        let calls =
+            due.iter().map(|(role, (demand, queue))| handle.set_queue(role, demand.clone(), queue.clone()));
+        let results = join_all(calls).await;
+        self.stated.extend(
+            due.into_iter().zip(&results).filter(|(_, result)| result.is_ok()).map(|(stated, _)| stated),
+        );
+        results.into_iter().collect::<Result<(), _>>()?;
         self.has_launched = false;
         Ok(())
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use proffer_client::Offer;
 use proffer_cluster::Requests;
-use proffer_jobs::Wishes;
+use proffer_types::demand::Purpose as Queued;
 use tokio::sync::mpsc;
 
 use crate::launch::Purpose;
@@ -28,15 +28,17 @@ pub(crate) const FILTER: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) enum Request {
     Packages(Requests),
-    Jobs { wishes: Wishes, has_launched: bool },
+    Jobs { requests: Requests, has_launched: bool },
 }
 
 #[derive(Debug)]
 pub(crate) struct Offers {
     /// The offers that arrived since the last turn.
     pub(crate) held: Vec<Offer>,
+    /// The same for the entries of jobs in the queues.
+    pub(crate) queued: Vec<Offer>,
     packages: Requests,
-    jobs: Wishes,
+    jobs: Requests,
     has_launched: bool,
     /// What was last requested for all policies together.
     requested: Requests,
@@ -46,7 +48,7 @@ pub(crate) struct Offers {
 impl Offers {
     pub(crate) fn new(calls: mpsc::UnboundedSender<Call>) -> Self {
         let (held, packages, jobs, requested) = Default::default();
-        Self { held, packages, jobs, has_launched: false, requested, calls }
+        Self { held, queued: Vec::new(), packages, jobs, has_launched: false, requested, calls }
     }
 
     pub(crate) fn send(&self, call: Call) {
@@ -57,35 +59,53 @@ impl Offers {
     pub(crate) fn on_request(&mut self, request: Request) {
         match request {
             Request::Packages(requests) => self.packages.update(requests),
-            Request::Jobs { mut wishes, has_launched } => {
-                wishes.requests.revive.append(&mut self.jobs.requests.revive);
-                (self.jobs, self.has_launched) = (wishes, self.has_launched || has_launched);
+            Request::Jobs { requests, has_launched } => {
+                self.jobs.update(requests);
+                self.has_launched |= has_launched;
             }
         }
     }
 
     /// The held offers for services and jobs. Packages choose their ports before they get an offer.
     pub(crate) fn held_for_tasks(&mut self) -> impl Iterator<Item = &mut Offer> {
-        self.held.iter_mut().filter(|offer| !self.packages.roles.contains_key(&offer.role))
+        self.held
+            .iter_mut()
+            .filter(|offer| !self.packages.roles.contains_key(&offer.role))
+            .chain(&mut self.queued)
     }
 
-    /// Divides the held offers, and requests further ones. Within a role the order is: packages, a gang whose demand is
-    /// stated, services, other jobs. `requests` are those of the services, and `place` returns their draft for each offer.
+    /// Divides the held offers, and requests further ones. Within a role the order is: packages, services, jobs.
+    /// `requests` are those of the services, and `place` returns their draft for each offer.
     /// Returns the offers that the packages and the jobs must accept or decline.
     pub(crate) fn share(
         &mut self,
         mut requests: Requests,
+        has_queues: bool,
         place: impl FnOnce(&[Offer]) -> Vec<Draft<Purpose>>,
     ) -> [Vec<Offer>; 2] {
         self.packages.roles.iter().for_each(|(role, shapes)| requests.add(role, shapes.as_deref()));
         requests.revive.append(&mut self.packages.revive);
-        self.jobs.merge_into(&mut requests);
+        // An entry without shapes still lets the role's ordinary offers use room that is held for batch work.
+        for role in Vec::from_iter(requests.roles.keys().cloned()) {
+            requests.hold(
+                &role,
+                "packages",
+                Queued::Service,
+                self.packages.roles.get(&role).cloned().flatten().unwrap_or_default(),
+            );
+        }
+        for (role, queue) in &self.jobs.queues {
+            queue.iter().for_each(|entry| requests.enqueue(role, entry.clone()));
+        }
+        if !has_queues {
+            requests.flatten();
+        }
 
         let (mut held, mut unused) = (take(&mut self.held), Vec::new());
         let packages = held.extract_if(.., |offer| self.packages.roles.contains_key(&offer.role)).collect();
-        let mut jobs = Vec::from_iter(held.extract_if(.., |offer| requests.gangs.contains_key(&offer.role)));
+        let mut jobs = take(&mut self.queued);
         for (draft, offer) in place(&held).into_iter().zip(held) {
-            match (draft.is_empty(), self.jobs.requests.roles.contains_key(&offer.role)) {
+            match (draft.is_empty(), !has_queues && self.jobs.roles.contains_key(&offer.role)) {
                 (true, true) => jobs.push(offer),
                 (true, false) => unused.push(offer.id),
                 (false, true) => self.send(Call::Accept(draft.accept(false, Duration::ZERO))),

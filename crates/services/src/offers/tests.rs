@@ -121,26 +121,28 @@ fn a_shared_spec_is_sent_once_and_a_full_draft_sets_no_filter() {
 }
 
 #[test]
-fn offers_go_to_packages_then_gangs_then_services_then_jobs() {
+fn offers_go_to_packages_then_services_then_jobs() {
     let role = |name: &str| Role::new(name).unwrap();
     let wanting = |names: &[&str]| Requests {
         roles: names.iter().map(|it| (role(it), None)).collect(),
         ..Requests::default()
     };
     let (sender, mut calls) = mpsc::unbounded_channel();
-    let (mut offers, mut wishes) = (Offers::new(sender), Wishes::default());
-    wishes.requests = wanting(&["package", "gang", "shared", "job"]);
-    wishes.requests.gangs.insert(role("gang"), Vec::new());
-    offers.on_request(Request::Jobs { wishes, has_launched: false });
+    let (mut offers, mut requests) = (Offers::new(sender), Requests::default());
+    for name in ["package", "shared", "job"] {
+        requests.enqueue(&role(name), proffer_client::QueueEntry::new(1, Default::default()));
+    }
+    offers.on_request(Request::Jobs { requests, has_launched: false });
+    offers.queued.push(offer("gang"));
     offers.on_request(Request::Packages(wanting(&["package"])));
-    offers.held.extend(["package", "gang", "shared", "service", "job", "idle"].map(offer));
+    offers.held.extend(["package", "shared", "service", "job", "idle"].map(offer));
     let services = wanting(&["package", "gang", "shared", "service"]);
     let draft = |one: &[Offer]| {
         let mut draft = Draft::new(one);
         _ = draft.add(Purpose::Chore, |stock| services.roles.get(&stock.role).map(|_| Vec::new()).ok_or(()));
         draft
     };
-    let [packages, jobs] = offers.share(services.clone(), |held| held.chunks(1).map(draft).collect());
+    let [packages, jobs] = offers.share(services.clone(), false, |held| held.chunks(1).map(draft).collect());
 
     assert_eq!((packages, jobs), (vec![offer("package")], vec![offer("gang"), offer("job")]));
     let calls = Vec::from_iter(std::iter::from_fn(|| calls.try_recv().ok()));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use proffer_client::api::Request;
-use proffer_jobs::status::{Explanation, Job, JobDetail, Run, Status};
+use proffer_jobs::status::{Explanation, Job, JobDetail, Queued, Run, Status};
 use proffer_pages::data::{Frame, Notice, NoticeKind};
 use proffer_pages::{self as html, JobPage, Jobs, Page, RunPage, job_url, run_url};
 use proffer_queries::seen::Seen;
@@ -25,6 +25,11 @@ const NOTICES_MAX: usize = 4;
 #[derive(Deserialize)]
 struct JobList {
     jobs: Vec<Job>,
+}
+
+#[derive(Deserialize)]
+struct Queue {
+    queue: Vec<Queued>,
 }
 
 /// The id of a job or a run, if it is exactly one segment of a path in the API.
@@ -53,6 +58,10 @@ pub(super) async fn list(
         Err(Fault::Problem(problem)) => (Vec::new(), sentences(&problem)),
         Err(other) => return Err(other),
     };
+    let mut queue = match jobs.iter().any(|job| job.active_runs > 0) {
+        true => get::<Queue>(web, connection, "/job-queue").await.map(|it| it.queue).unwrap_or_default(),
+        false => Vec::new(),
+    };
     background::run(move || {
         let mut statuses = BTreeMap::new();
         for job in &jobs {
@@ -70,8 +79,10 @@ pub(super) async fn list(
             ];
             texts.iter().any(|text| text.to_lowercase().contains(&wanted))
         });
+        let shown = std::collections::BTreeSet::from_iter(jobs.iter().map(|job| &job.id));
+        queue.retain(|run| shown.contains(&run.job));
         let (range, page) = gather::pages(page, gather::PAGE_ROWS, jobs.len(), link);
-        html::jobs(&frame, &Jobs { jobs: jobs.drain(range).collect(), page, statuses, q, problem })
+        html::jobs(&frame, &Jobs { jobs: jobs.drain(range).collect(), page, queue, statuses, q, problem })
     })
     .await
 }

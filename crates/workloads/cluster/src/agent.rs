@@ -46,6 +46,8 @@ pub struct Agent {
     pub overdue: bool,
     /// Whether it takes no new tasks, but keeps those that it has.
     pub closed: bool,
+    /// The wall time at which the drain for its next announced maintenance begins.
+    pub maintenance_ms: Option<u64>,
 }
 
 /// The most severe of an agent's conditions.

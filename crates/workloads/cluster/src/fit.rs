@@ -8,8 +8,8 @@ use proffer_types::host_access::Consent;
 
 use crate::resources::GPUS;
 use crate::{
-    Accepts, Agent, AgentId, AgentState, Cluster, Pools, Requirement, Scalars, Usable, allot, port_ranges,
-    quantities, scalars,
+    Accepts, Agent, AgentId, Cluster, Pools, Requirement, Scalars, Usable, allot, port_ranges, quantities,
+    scalars,
 };
 
 /// Something that keeps an instance off an agent.
@@ -169,17 +169,10 @@ impl<'a> Fit<'a> {
         self.wanted[GPUS] == 0 && agent.has_gpus()
     }
 
-    /// For how many instances the agents without GPUs have enough free now.
-    pub fn room_without_gpus(&self, cluster: &Cluster) -> u64 {
-        let agents = cluster.agents().filter(|agent| !agent.has_gpus() && agent.state() == AgentState::Open);
-        let room = |agent: &Agent| {
-            let amounts = Usable(self.accepts, &agent.free).scalars().into_iter().zip(self.wanted);
-            amounts.filter_map(|(free, each)| free.checked_div(each)).min().unwrap_or(0)
-        };
-        agents
-            .filter(|agent| self.lacks(agent, &agent.free).is_empty())
-            .map(room)
-            .fold(0, u64::saturating_add)
+    /// For how many instances `pools` have the amounts.
+    pub fn room(&self, pools: &Pools) -> u64 {
+        let amounts = Usable(self.accepts, pools).scalars().into_iter().zip(self.wanted);
+        amounts.filter_map(|(free, each)| free.checked_div(each)).min().unwrap_or(0)
     }
 
     /// The constraints and requirements that keep the next instance off `agent`, whatever is free there.

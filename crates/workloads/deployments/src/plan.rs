@@ -82,6 +82,10 @@ pub struct Plan {
     pub desired: Option<Desired>,
     /// What to [`place`](crate::place), longest waiting first.
     pub wants: Vec<Want>,
+    /// What waits for its launch delay. Room is held for it meanwhile.
+    pub(crate) delayed: Vec<Want>,
+    /// The services whose wants replace instances that they have had.
+    pub(crate) replacing: BTreeSet<proffer_marathon::PathId>,
     /// Instances to remove from the edge proxy.
     pub withdraw: Vec<InstanceId>,
     /// Tasks to kill.
@@ -188,6 +192,12 @@ impl<'a> Planner<'a> {
         } else if service.mode == Mode::Held && service.is_at_target() {
             self.next.change_facts(service.id, |facts| facts.release(None));
         }
+        if service.desired.unfinished(service.id).is_none()
+            && !(service.wants.is_empty() && service.delayed.is_empty())
+        {
+            self.plan.replacing.insert(service.id.clone());
+        }
+        self.plan.delayed.extend(service.delayed.into_iter().map(|(want, _)| want));
         for want in service.wants {
             let known = self.actual.waiting.get(&want.key());
             let grown = known.is_none_or(|known| {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proffer_cluster::{Fit, Requests, Usable, quantities};
 use proffer_marathon::Spec;
-use proffer_types::demand::Shape;
+use proffer_types::demand::{Purpose, Shape};
 
 use crate::reserve::room;
 use crate::resident::Vacancy;
@@ -12,6 +12,8 @@ use crate::{Actual, Agent, Owner, Plan, Want};
 
 /// Each want is compared with each agent at every turn. Above this many pairs, nothing is reported for a role.
 const PAIRS_MAX: usize = 50_000;
+/// The services of one role for which room is held.
+const HELD_MAX: usize = 64;
 /// The masters make no offer with less than this many thousandths of a CPU and bytes of memory.
 const OFFER_MIN: (u64, u64) = (10, 32 << 20);
 
@@ -30,7 +32,40 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
         |wants: Vec<&Want>| wants.into_iter().map(|want| describe(want, actual)).collect::<Option<Vec<_>>>();
     let mut shapes = |role: &str| Some(all(by_role.remove(role)?)?.concat());
     let roles = plan.roles.iter().map(|role| (role.clone(), shapes(role.as_str()))).collect();
-    Requests { roles, revive: plan.revive.clone(), ..Requests::default() }
+    let mut requests = Requests { roles, revive: plan.revive.clone(), ..Requests::default() };
+    let purpose = |want: &Want| {
+        if want.only.is_some() || plan.replacing.contains(want.service.id()) {
+            Purpose::Replacement
+        } else {
+            Purpose::Service
+        }
+    };
+    let mut wants = Vec::from_iter(plan.wants.iter().chain(&plan.delayed));
+    wants.sort_by_key(|want| purpose(want));
+    let most = (PAIRS_MAX / actual.cluster.agents.len().max(1)).clamp(1, HELD_MAX);
+    for want in wants {
+        let role = want.own_role().and_then(|role| proffer_types::Role::new(role).ok());
+        if let Some(role) = role.filter(|role| requests.queues.get(role).map_or(0, Vec::len) < most) {
+            requests.hold(&role, want.service.id().as_str(), purpose(want), room_to_hold(want, actual));
+        }
+    }
+    requests
+}
+
+/// Unlike the demand, this does not depend on what was free at the last listing, which batch work may have taken since.
+fn room_to_hold(want: &Want, actual: &Actual) -> Vec<Shape> {
+    if !want.vacancies.is_empty() {
+        return describe(want, actual).unwrap_or_default();
+    }
+    let fit = want.fit(actual);
+    let is_usable = |agent: &Agent| {
+        want.allows(agent.id)
+            && want.only.as_ref().is_none_or(|only| only.contains(&agent.id))
+            && fit.lacks(agent, &agent.total).is_empty()
+    };
+    let shape = fit
+        .shape(want.count, actual.agents().filter(|agent| !is_usable(agent)).map(|agent| agent.id).collect());
+    vec![Shape { one_per_agent: shape.one_per_agent || want.only.is_some(), ..shape }]
 }
 
 /// `None` if the want needs whole offers.

@@ -89,25 +89,6 @@ impl Jobs {
         }
         counts
     }
-
-    /// The id of the parent's newest run, if that has succeeded and has not started the child yet.
-    pub(crate) fn fresh_success(&self, child: &Entry, parent: &str) -> Option<Arc<str>> {
-        let record = &self.get(parent).filter(|parent| parent.role() == child.role())?.record;
-        record.success.clone().filter(|run| child.record.consumed.get(parent) != Some(run))
-    }
-
-    /// The runs of the parents that start a job now.
-    fn trigger(&self, entry: &Entry) -> Option<BTreeMap<String, Arc<str>>> {
-        let has_parents = !entry.record.definition.job.dependencies.is_empty();
-        (has_parents && entry.active.is_empty() && entry.record.paused.is_none())
-            .then(|| self.fresh_successes(entry))?
-    }
-
-    /// `None` unless each parent has one.
-    fn fresh_successes(&self, entry: &Entry) -> Option<BTreeMap<String, Arc<str>>> {
-        let parents = entry.record.definition.job.parents();
-        parents.map(|parent| Some((parent.to_owned(), self.fresh_success(entry, parent)?))).collect()
-    }
 }
 
 /// The run after what has happened to its tasks; `None` if that changes nothing.
@@ -132,6 +113,11 @@ fn progress(stored: &Run, tasks: &Tasks, now: u64) -> Option<Run> {
     if run.failure.is_none() {
         if let Some(Err(invalid)) = stored.definition.as_ref().map(|definition| definition.meaning()) {
             run.to_mut().stop(format!("its definition is no longer valid: {invalid}"));
+        } else if run.policy().max_failures.is_some_and(|most| run.failed.count() >= most)
+            && !run.is_decided()
+        {
+            let why = format!("{}, which is the limit of failures", run.describe_failure());
+            run.to_mut().stop(why);
         } else if run.started_ms.is_none() && run.start_by_ms.is_some_and(|deadline| now > deadline) {
             run.to_mut().stop("no task had started by its starting deadline".into());
         }
@@ -166,10 +152,12 @@ impl Entry {
         let (record, is_success) = (self.record_mut(), run.failure.is_none());
         let tally = if is_success { &mut record.successes } else { &mut record.failures };
         (tally.count, tally.last_ms) = (tally.count + 1, run.ended_ms);
+        // Runs that overlap can end in any order.
+        if run.number > record.success_number {
+            record.success = is_success.then(|| Arc::clone(&run.id));
+            record.success_number = if is_success { run.number } else { record.success_number };
+        }
         if is_success {
-            if run.number == record.runs {
-                record.success = Some(Arc::clone(&run.id));
-            }
             let is_open = |time: &u64| *time > run.created_ms && open.contains(time);
             record.schedules.iter_mut().for_each(|it| it.unanswered.retain(is_open));
         }
@@ -265,7 +253,7 @@ impl Entry {
     pub(crate) fn create(&mut self, cause: Cause, now: u64) -> &mut Run {
         let (job, id) = (self.id().into(), self.run_id(&cause, now).into());
         let record = self.record_mut();
-        (record.runs, record.success) = (record.runs + 1, None);
+        record.runs += 1;
         let run = Run {
             job,
             id,

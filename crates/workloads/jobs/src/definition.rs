@@ -212,6 +212,11 @@ impl Layout {
         }
     }
 
+    /// How many tasks must start at once.
+    pub fn together(self) -> u32 {
+        if self.is_gang() { self.size() } else { 1 }
+    }
+
     pub(crate) fn is_gang(self) -> bool {
         matches!(self, Self::Gang(_))
     }
@@ -280,11 +285,23 @@ pub struct Definition {
     pub features: Vec<Requirement>,
     #[serde(skip)]
     meaning: OnceLock<Result<(Spec, Policy), Invalid>>,
+    #[serde(skip)]
+    kind: OnceLock<u64>,
+    /// The masters offer a sub-role the reservations of the roles above it.
+    #[serde(skip)]
+    pools: OnceLock<Vec<String>>,
 }
 
 impl Definition {
     pub fn new(job: Job, role: Role) -> Self {
-        Self { job, role, features: Vec::new(), meaning: OnceLock::new() }
+        Self {
+            job,
+            role,
+            features: Vec::new(),
+            meaning: OnceLock::new(),
+            kind: OnceLock::new(),
+            pools: OnceLock::new(),
+        }
     }
 
     /// The job as an app, and its policy. An error means that the rules have changed since it was stored.
@@ -292,8 +309,38 @@ impl Definition {
         self.meaning.get_or_init(|| Ok((self.job.app(&self.role)?.0, self.job.policy()?))).as_ref()
     }
 
-    pub(crate) fn policy(&self) -> Policy {
+    pub fn policy(&self) -> Policy {
         self.meaning().map(|(_, policy)| *policy).unwrap_or_default()
+    }
+
+    /// How long an attempt can hold its resources, including the grace period of its kill.
+    pub fn time_limit_ms(&self) -> Option<u64> {
+        let grace_ms = self
+            .job
+            .run
+            .task_kill_grace_period_seconds
+            .map_or(proffer_types::limits::KILL_GRACE_MS, |it| it.mul_ceil(1) * 1_000);
+        Some(self.policy().timeout_ms?.saturating_add(grace_ms))
+    }
+
+    /// Equal for definitions that can use each other's offers.
+    pub(crate) fn kind(&self) -> u64 {
+        *self.kind.get_or_init(|| {
+            let Ok((spec, policy)) = self.meaning() else { return 0 };
+            let gang = policy.layout.is_gang().then(|| (policy.layout.size(), spec.network().is_some()));
+            let agents = (
+                json!([self.job.run.placement, self.features]).to_string(),
+                Vec::from_iter(spec.mounts().map(|(name, _)| name)),
+            );
+            proffer_cluster::tag((
+                &self.role,
+                proffer_cluster::scalars(spec.resources()),
+                agents,
+                gang,
+                self.time_limit_ms(),
+                policy.is_revocable,
+            ))
+        })
     }
 
     /// What one attempt needs of an agent.
@@ -301,6 +348,9 @@ impl Definition {
         let spec = &self.meaning().ok()?.0;
         let mut fit = Fit::of(spec, &self.features);
         fit.mounts_of = Some(spec);
+        fit.accepts.listed = self
+            .pools
+            .get_or_init(|| self.role.lineage().chain([Role::star()]).map(|it| it.to_string()).collect());
         Some(fit)
     }
 }

@@ -1,6 +1,6 @@
 //! Users' changes. Each returns the new state of one job.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_marathon::Invalid;
@@ -8,6 +8,7 @@ use proffer_types::team::team_of;
 use proffer_types::text::quoted;
 
 use crate::advance::Cause;
+use crate::status::Start;
 use crate::{Definition, Entry, Jobs, Room, Schedule, Scheduled, limits};
 
 /// Why a change is refused.
@@ -160,13 +161,19 @@ impl Jobs {
     }
 
     /// Adds a run, whatever the concurrency policy. It is the last of the active ones.
-    pub fn start(&self, entry: &Entry, author: String, now: u64) -> Result<Entry, Refusal> {
+    pub fn start(&self, entry: &Entry, author: String, start: Start, now: u64) -> Result<Entry, Refusal> {
         let team_runs = self.active_runs().get(entry.team()).copied().unwrap_or(0);
         if let Some(obstacle) = entry.obstacle(team_runs, Room::Ample) {
             return Err(Refusal::Limit(format!("{obstacle}; wait, or stop some with `proffer job stop`")));
         }
+        let earlier = start.failed.then(|| entry.failed_run()).transpose()?;
+        let env = earlier.iter().flat_map(|run| run.env.clone()).chain(start.env).collect();
+        check_variables(&entry.record.definition, &env)?;
         let mut entry = entry.clone();
-        entry.create(Cause { started_by: author, scheduled: None }, now);
+        let run = entry.create(Cause { started_by: author, scheduled: None }, now);
+        run.env = env;
+        run.succeeded =
+            earlier.filter(|it| !it.layout.is_gang()).map(|it| it.succeeded.clone()).unwrap_or_default();
         Ok(entry)
     }
 
@@ -190,7 +197,52 @@ impl Jobs {
     }
 }
 
+fn check_variables(definition: &Definition, env: &BTreeMap<String, String>) -> Result<(), Invalid> {
+    if env.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>() > limits::RUN_ENV_BYTES
+        || env.len() > limits::RUN_VARIABLES
+    {
+        return Err(Invalid::rule(
+            "/env",
+            format!(
+                "a run has at most {} variables with {} KiB; put the rest in the job",
+                limits::RUN_VARIABLES,
+                limits::RUN_ENV_BYTES >> 10
+            ),
+        ));
+    }
+    for (name, value) in env {
+        let why = match () {
+            () if name.is_empty() || name.contains(['=', '\0']) || value.contains('\0') => {
+                "is not a valid variable"
+            }
+            () if name.starts_with("PROFFER_") => "is reserved: choose a name without PROFFER_",
+            () if definition.job.run.env.get(name).is_some_and(|it| serde_json::json!(it).is_object()) => {
+                "is a secret of the job"
+            }
+            () => continue,
+        };
+        return Err(Invalid::rule("/env", format!("{} {why}", quoted(name))));
+    }
+    Ok(())
+}
+
 impl Entry {
+    /// The newest run, if what it has left undone can be run again.
+    fn failed_run(&self) -> Result<&crate::Run, Refusal> {
+        let why = match self.runs().max_by_key(|run| run.number) {
+            None => "the job has not run yet".into(),
+            Some(run) if run.ended_ms.is_none() => {
+                format!("run {} is still active; wait for it, or stop it", run.id)
+            }
+            Some(run) if run.failure.is_none() => format!("the newest run, {}, has succeeded", run.id),
+            Some(run) if run.layout != self.record.definition.policy().layout => {
+                format!("the job's size has changed since run {}", run.id)
+            }
+            Some(run) => return Ok(run),
+        };
+        Err(Refusal::Conflict(format!("there are no failed indexes to run again: {why}")))
+    }
+
     /// Whether a teardown has paused it, and no user has paused or resumed it since.
     pub fn is_suspended(&self) -> bool {
         self.record.suspended && self.record.paused.is_some()
@@ -206,6 +258,7 @@ impl Entry {
         let mut entry = self.clone();
         for run in entry.active.iter_mut().filter(|it| run.is_none_or(|id| id == &*it.id)) {
             Arc::make_mut(run).stop(format!("stopped by {author}"));
+            Arc::make_mut(run).is_stopped = true;
         }
         entry
     }

@@ -1,17 +1,16 @@
 //! Why a job or a run waits.
 
-use proffer_cluster::{Cluster, Miss, Misses, Usable};
+use proffer_cluster::{Cluster, Miss, Misses};
 use proffer_types::TaskState;
 
 use crate::cron::rfc3339;
 use crate::place::{launchable, replaced};
 use crate::status::{Explanation, Waiting};
-use crate::{Definition, Entry, Layout, Report, Run};
+use crate::{Definition, Entry, Report, Run, Want, wants};
 
 /// A warning if the tasks of a run would not fit even if nothing else ran.
 pub fn fit_warning(definition: &Definition, cluster: &Cluster) -> Option<String> {
-    let layout = definition.policy().layout;
-    let together = if layout.is_gang() { layout.size() } else { 1 };
+    let together = definition.policy().layout.together();
     let mut fit = definition.fit()?;
     // A volume that was just created is not listed yet.
     fit.mounts_of = None;
@@ -20,7 +19,13 @@ pub fn fit_warning(definition: &Definition, cluster: &Cluster) -> Option<String>
 
 impl Report<'_> {
     pub fn explain(&self, entry: &Entry) -> Explanation {
-        let runs = entry.active.iter().map(|run| self.waiting(entry, run)).collect();
+        let mut wants = wants(self.jobs, self.tasks, self.cluster, self.now);
+        wants.retain(|want| &*want.run.job == entry.id());
+        let runs = entry
+            .active
+            .iter()
+            .map(|run| self.waiting(entry, run, wants.iter().find(|it| it.run.id == run.id)))
+            .collect();
         Explanation { job: entry.id().to_owned(), message: self.next_start(entry), runs }
     }
 
@@ -41,7 +46,7 @@ impl Report<'_> {
                 ));
             }
         }
-        let lacking = Vec::from_iter(job.parents().filter(|it| self.jobs.fresh_success(entry, it).is_none()));
+        let lacking = self.jobs.awaited(entry);
         sentences.push(match self.next_times(entry).first() {
             _ if entry.is_paused() => format!("It is paused; resume it with `proffer job resume {id}`."),
             Some(next) => format!("Its next scheduled time is {next}."),
@@ -60,7 +65,7 @@ impl Report<'_> {
         sentences.join(" ")
     }
 
-    fn waiting(&self, entry: &Entry, run: &Run) -> Waiting {
+    fn waiting(&self, entry: &Entry, run: &Run, want: Option<&Want>) -> Waiting {
         let tasks = Vec::from_iter(self.tasks.of(&run.job, &run.id).filter(|(_, task)| !task.has_ended()));
         let with = |state| tasks.iter().find(|(_, task)| task.status.state == state);
         let says = |cause: &str, message: String| Waiting {
@@ -73,7 +78,11 @@ impl Report<'_> {
         let due = run.retries.values().map(|retry| retry.due_ms).filter(|due| *due > self.now).min();
         let cause = run.last_failure.as_ref().map(|last| last.cause()).unwrap_or_default();
         if let Some((name, task)) = with(TaskState::Unreachable) {
-            let help = format!("the agent's return, or `proffer agent gone {}`", task.agent.text(self.cell));
+            let help = format!(
+                "the agent's return, `proffer job stop {}`, or `proffer agent gone {}`",
+                run.job,
+                task.agent.text(self.cell)
+            );
             let message = format!("{name} is on {}, which is unreachable. It may still run", task.host);
             Waiting { would_help: Some(help), ..says("unreachable", message) }
         } else if run.is_ending() {
@@ -81,14 +90,24 @@ impl Report<'_> {
             says("stopping", format!("Its tasks are being killed: {why}"))
         } else if let Some(earlier) = replaced(entry, run) {
             says("earlier_run", format!("It replaces run {}, whose tasks are being killed", earlier.id))
-        } else if let Some(definition) = run.definition.as_ref().filter(|_| wanted > 0) {
+        } else if let Some(want) = want {
             let count = if wanted == 1 { "1 task waits".into() } else { format!("{wanted} tasks wait") };
-            match shortfall(definition, run.layout, self.cluster) {
+            let mut waiting = match shortfall(want, &self.missing(want), self.cluster) {
                 Some(lack) => {
                     Waiting { message: format!("{count}. {}", lack.message), run: run.id.to_string(), ..lack }
                 }
-                None => says("offers", format!("{count} for an offer")),
+                None => says(
+                    "offers",
+                    format!(
+                        "{count} for an offer. Free room may be held for work that comes first; a time limit lets short tasks use it"
+                    ),
+                ),
+            };
+            for (agent, why) in want.avoided.iter().take(3) {
+                waiting.message +=
+                    &format!(". It avoids {}, because {}", self.cluster.host(*agent), why.text());
             }
+            waiting
         } else if let Some(due) = due.filter(|_| tasks.is_empty()) {
             says(
                 "backoff",
@@ -106,20 +125,27 @@ impl Report<'_> {
 }
 
 /// What the agents lack; `None` if they have room.
-fn shortfall(definition: &Definition, layout: Layout, cluster: &Cluster) -> Option<Waiting> {
-    let fit = definition.fit()?;
-    let all = cluster.agents().map(|agent| Miss { agent, shorts: fit.lacks(agent, &agent.free) });
+fn shortfall(want: &Want, missing: &[String], cluster: &Cluster) -> Option<Waiting> {
+    let fit = want.definition.fit().filter(|_| !missing.is_empty())?;
+    let all = cluster
+        .agents()
+        .filter(|it| !want.avoided.contains_key(&it.id))
+        .map(|agent| Miss { agent, shorts: fit.lacks(agent, &agent.free) });
     let (fitting, misses): (Vec<_>, Vec<_>) = all.partition(|miss| miss.shorts.is_empty());
-    let room_on = |miss: &Miss| {
-        let free = Usable(fit.accepts, &miss.agent.free).scalars();
-        free.iter().zip(fit.wanted).filter_map(|(free, wanted)| free.checked_div(wanted)).min().unwrap_or(0)
-    };
-    let (room, size) = (fitting.iter().map(room_on).sum::<u64>(), u64::from(layout.size()));
+    let (room, size) = (fitting.iter().map(|it| fit.room(&it.agent.free)).sum::<u64>(), want.together());
+    let missing = missing.join(" and ");
     let lack = Waiting { cause: "no_room".into(), ..Waiting::default() };
+    if room >= size
+        || want.run.policy().is_revocable
+        || (room == 0 && misses.is_empty() && !want.avoided.is_empty())
+    {
+        return Some(Waiting { message: format!("It lacks {missing}"), ..lack });
+    }
     if room > 0 {
-        let message = format!("The agents have room for {room} of the gang's {size} members");
-        let would_help = Some(format!("room for {} more", size.saturating_sub(room)));
-        return (layout.is_gang() && room < size).then_some(Waiting { message, would_help, ..lack });
+        let message =
+            format!("The agents have room for {room} of the gang's {size} members, for lack of {missing}");
+        let would_help = Some(format!("{missing} for {} more", size.saturating_sub(room)));
+        return Some(Waiting { message, would_help, ..lack });
     }
     let misses = Misses::new(fit, misses);
     let ((agents, more_agents), would_help) = (misses.listed(), Some(misses.would_help()));

@@ -5,17 +5,21 @@
 //! stored facts do [`kills`], [`wants`] and [`place`] derive what to do, so a failover repeats nothing and loses nothing.
 
 mod advance;
+mod avoid;
 mod cron;
 mod definition;
-mod demand;
 mod edit;
 mod explain;
+mod forecast;
 mod indexes;
 pub mod limits;
 pub mod metronome;
+mod output;
+mod parents;
 mod parse;
 mod place;
 mod policy;
+mod queue;
 mod report;
 mod run;
 mod state;
@@ -28,13 +32,13 @@ mod tests;
 pub use advance::Room;
 pub use cron::Timetable;
 pub use definition::{Concurrency, Definition, Job, Layout, Schedule};
-pub use demand::{Wishes, wishes};
 pub use edit::Refusal;
 pub use explain::fit_warning;
 pub use jiff_1::tz::{TimeZoneDatabase as Zones, db as system_zones};
 pub use parse::{Parsed, parse_job, parse_schedule};
-pub use place::{Launch, Offer, Want, kills, place, wants};
+pub use place::{Launch, Offer, kills, place};
 pub use policy::Policy;
+pub use queue::{Want, requests, wants};
 pub use report::Report;
 pub use run::Run;
 pub use state::{Entry, Jobs, Record, Scheduled};

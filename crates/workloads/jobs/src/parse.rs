@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use proffer_marathon::labels::{REPLACE, Scope};
+use proffer_marathon::labels::{REPLACE, REVOCABLE, Scope};
 use proffer_marathon::{Decimal, Invalid, InvalidKind, Warning, read_lenient};
 use proffer_types::Role;
 use proffer_types::text::quoted;
@@ -56,10 +56,19 @@ fn parse(value: &Value, id: Option<&str>, zones: &Zones) -> Result<Parsed, Inval
         return Err(Invalid::rule(path, message));
     }
     let (spec, more) = job.app(&Role::new("jobs").expect("a valid role"))?;
-    if policy.layout.is_gang() && spec.is_bridge() {
+    if policy.layout.is_gang() && spec.is_bridge() && spec.network().is_none() {
         return Err(Invalid::rule(
             "/run/networks",
-            "the members of a gang use the host's network; remove this",
+            "the members of a gang must reach each other; use the host's network or a named one",
+        ));
+    }
+    let [_, _, disk, gpus] = proffer_cluster::scalars(spec.resources());
+    if policy.is_revocable
+        && (disk > 0 || gpus > 0 || policy.layout.is_gang() || spec.mounts().next().is_some())
+    {
+        return Err(Invalid::rule(
+            format!("/labels/{REVOCABLE}"),
+            "only CPUs and memory are revocable; remove the disk, GPUs, persistent volumes and gang",
         ));
     }
     let misspelled = job.labels.misspelled(Scope::Jobs);

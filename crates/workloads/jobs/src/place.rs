@@ -1,21 +1,16 @@
 //! What stored runs want launched and killed, and on which offers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use proffer_cluster::{Agent, AgentId, Cluster, Fit, Pools, Usable, quantities};
 use proffer_types::Role;
 
-use crate::{Definition, Entry, Jobs, Layout, Run, TaskName, Tasks, cron, limits};
+use crate::{Entry, Jobs, Layout, Run, TaskName, Tasks, Want, cron, limits};
 
-/// The attempts of a run that wait for room.
-#[derive(Clone, Debug)]
-pub struct Want {
-    pub run: Arc<Run>,
-    pub definition: Arc<Definition>,
-    /// Lowest first. Never empty.
-    pub indexes: Vec<u32>,
-}
+/// PyTorch's default. In a named network each member has all ports to itself.
+const GANG_PORT: u16 = 29500;
 
 /// Resources of one agent.
 #[derive(Clone, Debug)]
@@ -23,6 +18,8 @@ pub struct Offer {
     pub agent: AgentId,
     pub role: Role,
     pub free: Pools,
+    /// The wants that it is for; `None` for any.
+    pub tag: Option<u64>,
     /// Its volumes, each with whether several tasks can mount it.
     pub volumes: BTreeMap<String, bool>,
 }
@@ -37,25 +34,16 @@ pub struct Launch {
     pub resources: Pools,
     /// The variables that tell the task who it is.
     pub env: Vec<(&'static str, String)>,
+    /// The name of a member of a gang in its network.
+    pub alias: Option<String>,
 }
 
 /// The tasks to kill: those of runs that are ending, and those of no run.
 pub fn kills(jobs: &Jobs, tasks: &Tasks) -> Vec<TaskName> {
-    let alive = tasks.0.iter().filter(|(_, task)| !task.has_ended() && !task.is_killed);
+    let alive = tasks.by_name.iter().filter(|(_, task)| !task.has_ended() && !task.is_killed);
     let is_unwanted =
         |name: &&TaskName| jobs.run_of(name).is_none_or(|run| run.is_ending() || !run.awaits(name));
     alive.map(|(name, _)| name).filter(is_unwanted).cloned().collect()
-}
-
-/// The oldest run first.
-pub fn wants(jobs: &Jobs, tasks: &Tasks, now: u64) -> Vec<Want> {
-    let runs = jobs.all().flat_map(|entry| entry.active.iter().map(move |run| (entry, run)));
-    let mut wants = Vec::from_iter(runs.filter_map(|(entry, run)| {
-        let indexes = Some(launchable(entry, run, tasks, now)).filter(|indexes| !indexes.is_empty())?;
-        Some(Want { run: Arc::clone(run), definition: run.definition.clone()?, indexes })
-    }));
-    wants.sort_by_key(|want| want.run.created_ms);
-    wants
 }
 
 /// An earlier run that must end before this one starts.
@@ -92,84 +80,137 @@ pub(crate) fn launchable(entry: &Entry, run: &Run, tasks: &Tasks, now: u64) -> V
     indexes
 }
 
-/// Places gangs, each as a whole or not at all, and then the other attempts. `first` are the gangs whose demand is stated.
-pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster, first: &[TaskName]) -> Vec<Launch> {
-    let usable = |(at, offer): (usize, &Offer)| Some((at, cluster.agent(offer.agent)?, offer.free.clone()));
-    let mut stock = Vec::from_iter(offers.iter().enumerate().filter_map(usable));
-    let mut order = Vec::from_iter(wants.iter().enumerate());
-    order.sort_by_cached_key(|(_, Want { run, .. })| match run.layout {
-        Layout::Gang(_) => u8::from(!first.contains(&run.task(0))),
-        _ => 2,
-    });
-    let mut launches = Vec::new();
-    // The exclusive volumes of these launches.
-    let mut taken = BTreeSet::new();
-    for (at, want) in order {
-        let Some(fit) = want.definition.fit().filter(|_| !stock.is_empty()) else { continue };
-        let is_gang = want.run.layout.is_gang();
-        let before = is_gang.then(|| stock.clone());
-        let (mut placed, mut port) = (Vec::new(), None);
-        // Agents with GPUs come last, and get only the attempts for which the others have no room.
-        let mut spill = want.indexes.len();
-        if stock.iter().any(|(_, agent, _)| fit.wastes_gpus(agent)) {
-            stock.sort_by_key(|(_, agent, _)| agent.has_gpus());
-            let elsewhere = usize::try_from(fit.room_without_gpus(cluster)).unwrap_or(usize::MAX);
-            if elsewhere >= spill || !is_gang {
-                spill = spill.saturating_sub(elsewhere);
-            }
-        }
-        let may_spill = spill > 0;
-        let mounted =
-            Vec::from_iter(fit.mounts_of.iter().flat_map(|spec| spec.mounts()).map(|(name, _)| name));
-        let exclusive = Vec::from_iter(
-            mounted.iter().filter(|name| offers.iter().any(|it| it.volumes.get(*name) == Some(&false))),
-        );
-        if exclusive.iter().any(|name| taken.contains(*name)) {
+/// Places gangs, each as a whole or not at all, and then the other attempts in turn. Those of one want are adjacent in the result.
+pub fn place(wants: &[Want], offers: &[Offer], cluster: &Cluster) -> Vec<Launch> {
+    let mut stock = Stock {
+        offers,
+        cluster,
+        free: offers.iter().map(|it| it.free.clone()).collect(),
+        taken: BTreeSet::new(),
+    };
+    let mut by_tag: BTreeMap<_, VecDeque<usize>> = BTreeMap::new();
+    offers
+        .iter()
+        .enumerate()
+        .for_each(|(at, it)| by_tag.entry((&it.role, it.tag)).or_default().push_back(at));
+    // For each tag, the offers that may have room left.
+    let mut open: BTreeMap<u64, VecDeque<usize>> = BTreeMap::new();
+    let (mut launches, mut turns) = (Vec::new(), BinaryHeap::new());
+    for (at, want) in wants.iter().enumerate() {
+        let own = open.entry(want.tag).or_insert_with(|| {
+            [Some(want.tag), None]
+                .into_iter()
+                .filter_map(|tag| by_tag.get(&(&want.definition.role, tag)))
+                .flatten()
+                .copied()
+                .collect()
+        });
+        if own.is_empty() {
+            continue;
+        } else if !want.run.layout.is_gang() {
+            turns.push(Reverse((want.turn, at, 0)));
             continue;
         }
-        let most = if exclusive.is_empty() { want.indexes.len() } else { 1 };
-        let is_own = |(offer, agent, _): &&mut (usize, &Agent, Pools)| {
-            offers[*offer].role == want.definition.role
-                && mounted.iter().all(|name| offers[*offer].volumes.contains_key(name))
-                && (may_spill || !fit.wastes_gpus(agent))
-        };
-        if is_gang {
-            let leader = stock.iter_mut().filter(is_own).find_map(|(offer, agent, free)| {
-                let port =
-                    Usable(fit.accepts, free).pick_port(want.run.created_ms + want.run.retry(0).due_ms)?;
-                let mut taken = take(&fit, agent, free)?;
-                fit.accepts.take_port(free, port, &mut taken);
-                Some(((*offer, *agent, taken), port))
-            });
-            let Some((leader, chosen)) = leader else { continue };
-            placed.push(leader);
-            port = Some(chosen);
-        }
-        for (offer, agent, free) in stock.iter_mut().filter(is_own) {
-            let is_wasteful = fit.wastes_gpus(agent);
-            let room = std::iter::from_fn(|| Some((*offer, *agent, take(&fit, agent, free)?)));
-            let (had, missing) = (placed.len(), most - placed.len());
-            placed.extend(room.take(if is_wasteful { missing.min(spill) } else { missing }));
-            spill -= if is_wasteful { placed.len() - had } else { 0 };
-            if placed.len() == most {
-                break;
+        let mut draft = stock.clone();
+        match draft.gang(at, want, own.clone()) {
+            Some(members) => {
+                stock = draft;
+                launches.extend(members);
             }
+            None => own.clear(),
         }
-        if let Some(before) = before.filter(|_| placed.len() < want.indexes.len()) {
-            stock = before;
-            continue;
-        }
-        taken.extend(exclusive.into_iter().filter(|_| !placed.is_empty()).cloned());
-        let hosts =
-            Vec::from_iter(placed.iter().filter(|_| is_gang).map(|(_, agent, _)| agent.address.as_str()));
-        for ((offer, _, resources), index) in placed.into_iter().zip(&want.indexes) {
-            let name = want.run.task(*index);
-            let env = variables(want, &name, &hosts, port);
-            launches.push(Launch { want: at, offer, name, resources, env });
-        }
-        stock.retain(|(.., free)| free.values().any(|amounts| amounts.scalar_array()[0] > 0));
     }
+    while let Some(Reverse((mut turn, at, next))) = turns.pop() {
+        let want = &wants[at];
+        let Some((offer, resources)) = stock.next(want, open.entry(want.tag).or_default()) else { continue };
+        let name = want.run.task(want.indexes[next]);
+        launches.push(Launch {
+            want: at,
+            offer,
+            env: variables(want, &name, &[], None),
+            name,
+            resources,
+            alias: None,
+        });
+        // It is no longer waiting, so what it has gained by that is spent.
+        (turn.share, turn.priority) = (turn.share + want.share, Reverse(want.priority));
+        turns.extend((next + 1 < want.indexes.len()).then_some(Reverse((turn, at, next + 1))));
+    }
+    launches.sort_by_key(|launch| (!wants[launch.want].run.layout.is_gang(), launch.want));
     launches
+}
+
+/// What is left of the offers.
+#[derive(Clone)]
+struct Stock<'a> {
+    offers: &'a [Offer],
+    cluster: &'a Cluster,
+    free: Vec<Pools>,
+    /// The exclusive volumes that have a task.
+    taken: BTreeSet<String>,
+}
+
+impl Stock<'_> {
+    /// Takes the resources and volumes of one attempt from an offer.
+    fn draw(&mut self, want: &Want, at: usize) -> Option<Pools> {
+        let (offer, fit) = (&self.offers[at], want.definition.fit()?);
+        let mounted = Vec::from_iter(fit.mounts_of?.mounts().map(|(name, _)| name));
+        let has_volumes =
+            mounted.iter().all(|name| offer.volumes.contains_key(name) && !self.taken.contains(name));
+        let is_usable = has_volumes
+            && !want.avoided.contains_key(&offer.agent)
+            && (offer.tag.is_some() || !want.run.policy().is_revocable);
+        let resources =
+            take(&fit, self.cluster.agent(offer.agent).filter(|_| is_usable)?, &mut self.free[at])?;
+        self.taken.extend(mounted.into_iter().filter(|name| !offer.volumes[name]));
+        Some(resources)
+    }
+
+    /// The same from the first of `open` that has room. Those before it are dropped.
+    fn next(&mut self, want: &Want, open: &mut VecDeque<usize>) -> Option<(usize, Pools)> {
+        loop {
+            let at = *open.front()?;
+            if let Some(resources) = self.draw(want, at) {
+                return Some((at, resources));
+            }
+            open.pop_front();
+        }
+    }
+
+    fn gang(&mut self, number: usize, want: &Want, mut open: VecDeque<usize>) -> Option<Vec<Launch>> {
+        let (mut placed, mut port, accepts) = (Vec::new(), GANG_PORT, want.definition.fit()?.accepts);
+        if want.needs_port() {
+            placed.push(open.iter().find_map(|&at| {
+                port = Usable(accepts, &self.free[at])
+                    .pick_port(want.run.created_ms + want.run.retry(0).due_ms)?;
+                let mut taken = self.draw(want, at)?;
+                accepts.take_port(&mut self.free[at], port, &mut taken);
+                Some((at, taken))
+            })?);
+        }
+        while placed.len() < want.indexes.len() {
+            placed.push(self.next(want, &mut open)?);
+        }
+        // The attempt is part of the name, so that no cached address leads to an earlier one.
+        let host = |((at, _), rank): (&(usize, Pools), u32)| match want.needs_port() {
+            true => Some(self.cluster.agent(self.offers[*at].agent)?.address.clone()),
+            false => Some(format!("rank{rank}-{}-{}", want.run.id, want.run.task(rank).attempt)),
+        };
+        let hosts = placed.iter().zip(0..).map(host).collect::<Option<Vec<_>>>()?;
+        let launch = |((offer, resources), rank): (_, u32)| {
+            let (name, alias) =
+                (want.run.task(rank), (!want.needs_port()).then(|| hosts[rank as usize].clone()));
+            Launch {
+                want: number,
+                offer,
+                env: variables(want, &name, &hosts, Some(port)),
+                name,
+                resources,
+                alias,
+            }
+        };
+        Some(placed.into_iter().zip(0..).map(launch).collect())
+    }
 }
 
 /// Takes the resources of one attempt.
@@ -183,7 +224,12 @@ fn take(fit: &Fit, agent: &Agent, free: &mut Pools) -> Option<Pools> {
     })
 }
 
-fn variables(want: &Want, name: &TaskName, hosts: &[&str], port: Option<u16>) -> Vec<(&'static str, String)> {
+fn variables(
+    want: &Want,
+    name: &TaskName,
+    hosts: &[String],
+    port: Option<u16>,
+) -> Vec<(&'static str, String)> {
     let mut env = vec![
         ("PROFFER_JOB_ID", name.job.to_string()),
         ("PROFFER_RUN_ID", name.run.to_string()),
@@ -200,7 +246,7 @@ fn variables(want: &Want, name: &TaskName, hosts: &[&str], port: Option<u16>) ->
     let conventional = [
         (["RANK", "PET_NODE_RANK"], rank),
         (["WORLD_SIZE", "PET_NNODES"], size),
-        (["MASTER_ADDR", "PET_MASTER_ADDR"], hosts[0].to_owned()),
+        (["MASTER_ADDR", "PET_MASTER_ADDR"], hosts[0].clone()),
         (["MASTER_PORT", "PET_MASTER_PORT"], port.to_string()),
     ];
     let defaults =

@@ -1,7 +1,11 @@
 //! Parses the labels that only jobs have, together with the restart settings.
 
-use proffer_marathon::labels::{ARRAY, GANG, GANG_SUCCESS, PARALLELISM, REPLACE, RETRIES, TIMEOUT};
+use proffer_marathon::labels::{
+    ARRAY, GANG, GANG_SUCCESS, MAX_FAILURES, PARALLELISM, PRIORITY, REPLACE, RETRIES, REVOCABLE, ROLE,
+    TIMEOUT,
+};
 use proffer_marathon::{Invalid, duration_ms};
+use proffer_types::Role;
 use proffer_types::text::quoted;
 
 use crate::definition::RestartPolicy;
@@ -21,6 +25,9 @@ pub struct Policy {
     pub(crate) replaces: bool,
     /// Whether the exit of rank 0 ends a gang.
     pub(crate) leader_decides: bool,
+    pub(crate) priority: i32,
+    pub(crate) max_failures: Option<u32>,
+    pub is_revocable: bool,
 }
 
 impl Job {
@@ -38,6 +45,15 @@ impl Job {
         self.labels.get(key).map(read).transpose()
     }
 
+    /// The role that it asks for.
+    pub fn role(&self) -> Result<Option<Role>, Invalid> {
+        let parse = |text: &String| {
+            Role::new(text.trim())
+                .map_err(|error| Invalid::rule(format!("/labels/{ROLE}"), error.to_string()))
+        };
+        self.labels.get(ROLE).map(parse).transpose()
+    }
+
     pub(crate) fn policy(&self) -> Result<Policy, Invalid> {
         let number = |key, least: u32, most: u32| {
             let parse = |text: &str| text.parse().ok().filter(|number| (least..=most).contains(number));
@@ -53,11 +69,12 @@ impl Job {
             (Some(size), None) => Layout::Array(size),
             (None, size) => size.map_or(Layout::Single, Layout::Gang),
         };
-        for (key, needed) in [(PARALLELISM, ARRAY), (GANG_SUCCESS, GANG)] {
+        for (key, needed) in [(PARALLELISM, ARRAY), (MAX_FAILURES, ARRAY), (GANG_SUCCESS, GANG)] {
             if self.labels.contains_key(key) && !self.labels.contains_key(needed) {
                 return Err(Invalid::rule(format!("/labels/{key}"), format!("needs the label {needed}")));
             }
         }
+        let is_revocable = self.label(REVOCABLE, "true or false", |text| text.parse().ok())?.unwrap_or(false);
         let restart = &self.run.restart;
         let unlimited = (restart.policy == RestartPolicy::OnFailure).then_some(u32::MAX);
         let is_leader = |text: &str| ["all", "leader"].contains(&text).then_some(text == "leader");
@@ -65,7 +82,15 @@ impl Job {
             layout,
             timeout_ms: self
                 .label(TIMEOUT, "a duration such as 1h30m", |it| duration_ms(it).filter(|ms| *ms > 0))?,
-            retries: number(RETRIES, 0, 1_000_000)?.or(unlimited),
+            is_revocable,
+            max_failures: number(MAX_FAILURES, 1, limits::ARRAY)?,
+            priority: self
+                .label(PRIORITY, "a number from -1000 to 1000", |it| {
+                    it.parse().ok().filter(|it| (-1_000..=1_000).contains(it))
+                })?
+                .unwrap_or(0),
+            // An eviction is the usual end of a revocable task.
+            retries: number(RETRIES, 0, 1_000_000)?.or(unlimited).or_else(|| is_revocable.then_some(0)),
             deadline_ms: restart.active_deadline_seconds.map(|seconds| u64::from(seconds) * 1_000),
             delay_max_ms: u64::from(self.run.max_launch_delay) * 1_000,
             parallelism: number(PARALLELISM, 1, limits::ARRAY)?.unwrap_or(u32::MAX).min(limits::OPEN_INDEXES),

@@ -163,19 +163,18 @@ impl Report<'_> {
             kind: kind(run.layout),
             size: run.layout.size(),
             running: self.tasks.of(&run.job, &run.id).filter(|(_, task)| !task.has_ended()).count() as u32,
+            unreachable: self
+                .tasks
+                .of(&run.job, &run.id)
+                .filter(|(_, task)| task.status.state == proffer_types::TaskState::Unreachable)
+                .count() as u32,
             succeeded: run.succeeded.count(),
             failed: run.failed.count(),
             failed_indexes: format!("{:.1000}", run.failed),
-            last_failure: self.telling_failure(run).map(|attempt| self.attempt(run, attempt.clone())),
+            last_failure: run.telling_failure().map(|attempt| self.attempt(run, attempt.clone())),
             attempts: Vec::new(),
             framework: self.framework.to_owned(),
         }
-    }
-
-    /// In an array, the newest failure may be of an index that has succeeded since.
-    fn telling_failure<'a>(&self, run: &'a Run) -> Option<&'a Attempt> {
-        let is_final = |attempt: &&Attempt| !run.layout.is_gang() && run.failed.contains(attempt.index);
-        run.failures.iter().rev().find(is_final).or(run.last_failure.as_ref())
     }
 
     pub fn run(&self, run: &Run) -> status::Run {
@@ -185,7 +184,7 @@ impl Report<'_> {
 
     fn attempt(&self, run: &Run, attempt: Attempt) -> status::Attempt {
         let name = TaskName { attempt: attempt.attempt, ..run.task(attempt.index) };
-        let live = self.tasks.0.get(&name).filter(|task| !task.has_ended());
+        let live = self.tasks.by_name.get(&name).filter(|task| !task.has_ended());
         status::Attempt {
             task: name.to_string(),
             index: attempt.index,
@@ -201,6 +200,14 @@ impl Report<'_> {
             started_at: attempt.started_ms.map(rfc3339),
             completed_at: attempt.ended_ms.map(rfc3339),
         }
+    }
+}
+
+impl Run {
+    /// In an array, the newest failure may be of an index that has succeeded since.
+    pub(crate) fn telling_failure(&self) -> Option<&Attempt> {
+        let is_final = |attempt: &&Attempt| !self.layout.is_gang() && self.failed.contains(attempt.index);
+        self.failures.iter().rev().find(is_final).or(self.last_failure.as_ref())
     }
 }
 

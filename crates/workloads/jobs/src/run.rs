@@ -6,10 +6,13 @@ use std::sync::Arc;
 use proffer_types::{Reason, TaskState};
 use serde::{Deserialize, Serialize};
 
+use crate::avoid::FailedOn;
 use crate::indexes::Indexes;
 use crate::{Definition, Layout, Policy, Task, TaskName, limits};
 
 const FIRST_DELAY_MS: u64 = 1_000;
+/// How long a retry waits for another agent. The others may be full of services.
+const AVOID_MS: u64 = 3_600_000;
 
 /// One execution of a job. Stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -38,6 +41,15 @@ pub struct Run {
     pub(crate) replaces: bool,
     /// Whether it comes from a backup. Its tasks may end, but it gets no new one.
     pub(crate) is_restored: bool,
+    /// Whether a user has stopped it. It then does not wait for unreachable tasks.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_stopped: bool,
+    /// Variables in addition to the job's.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// The ends of standard output and standard error of some failed attempts, by launch.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) last_lines: BTreeMap<u64, [String; 2]>,
     /// Indexes with their final result. For a gang: ranks in the present attempt.
     pub(crate) succeeded: Indexes,
     pub(crate) failed: Indexes,
@@ -59,6 +71,14 @@ pub(crate) struct Retry {
     failures: u32,
     drops: u32,
     pub(crate) due_ms: u64,
+    #[serde(default)]
+    failed_on: FailedOn,
+}
+
+impl Retry {
+    pub(crate) fn avoids(&self, now: u64) -> FailedOn {
+        if now < self.due_ms + AVOID_MS { self.failed_on } else { FailedOn::default() }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -132,6 +152,12 @@ impl Run {
         self.definition.as_ref().map(|definition| definition.policy()).unwrap_or_default()
     }
 
+    /// What each attempt holds.
+    pub(crate) fn amounts(&self) -> proffer_cluster::Scalars {
+        let meaning = self.definition.as_ref().and_then(|it| it.meaning().ok());
+        meaning.map(|(spec, _)| proffer_cluster::scalars(spec.resources())).unwrap_or_default()
+    }
+
     fn retry_key(&self, index: u32) -> u32 {
         if self.layout.is_gang() { 0 } else { index }
     }
@@ -164,6 +190,8 @@ impl Run {
     /// Records the end of a task that the run awaits.
     pub(crate) fn record(&mut self, name: &TaskName, task: &Task, now: u64) {
         let (outcome, attempt) = (Outcome::of(task), Attempt::new(name, task));
+        // The peers of a preempted member often fail before it has saved its state and ended.
+        self.verdict.take_if(|verdict| (*verdict, outcome) == (Outcome::Failure, Outcome::Displaced));
         if outcome != Outcome::Success && self.verdict.is_none() {
             self.last_failure = Some(attempt.clone());
         }
@@ -200,6 +228,8 @@ impl Run {
             Outcome::Displaced if allowed.is_some() => 0,
             Outcome::Failure if allowed.is_some_and(|most| retry.failures < most) => {
                 retry.failures += 1;
+                retry.failed_on =
+                    [self.last_failure.as_ref().map(|it| it.agent), retry.failed_on[0], retry.failed_on[1]];
                 (FIRST_DELAY_MS << (retry.failures - 1).min(32)).min(policy.delay_max_ms)
             }
             _ => return false,
@@ -233,7 +263,7 @@ impl Run {
         (self.ended_ms, self.definition) = (Some(now), None);
     }
 
-    fn describe_failure(&self) -> String {
+    pub(crate) fn describe_failure(&self) -> String {
         let Some(last) = &self.last_failure else { return "the cluster no longer has its tasks".into() };
         let (cause, failed) = (last.cause(), &self.failed);
         match (self.layout, failed.count()) {

@@ -41,9 +41,11 @@ pub struct Record {
     pub(crate) suspended: bool,
     /// For each parent, also a former one, the id of its newest run that has started this job.
     pub(crate) consumed: BTreeMap<String, Arc<str>>,
-    /// The number of the newest run, and its id if it has succeeded.
+    /// The number of the newest run.
     pub(crate) runs: u64,
+    /// The id of the newest run that has succeeded, until a later one fails, and its number.
     pub(crate) success: Option<Arc<str>>,
+    pub(crate) success_number: u64,
     pub successes: Tally,
     pub failures: Tally,
     /// Oldest first.

@@ -133,6 +133,8 @@ pub struct Run {
     pub size: u32,
     /// Tasks that are launched and have not ended.
     pub running: u32,
+    /// Those of them whose agent is unreachable.
+    pub unreachable: u32,
     pub succeeded: u32,
     pub failed: u32,
     /// The indexes or ranks that failed, as in `4,7-9`.
@@ -211,4 +213,44 @@ pub struct Waiting {
     pub more_agents: u32,
     /// The smallest change that helps.
     pub would_help: Option<String>,
+}
+
+/// A run that waits for room.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Queued {
+    pub job: String,
+    pub run: String,
+    pub role: String,
+    /// Within its role, from 1.
+    pub position: u32,
+    /// The job's, plus what the run has gained by waiting.
+    pub priority: i64,
+    /// The tasks that could start now.
+    pub waiting: u32,
+    pub created_at: String,
+    /// Such as `GPUs` or `quota`. Empty if there is room, which is held for others or about to be offered.
+    pub missing: Vec<String>,
+    /// When time limits will have made room for its next task, if they say so. An estimate.
+    pub expected_start_at: Option<String>,
+}
+
+/// How a run is started.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Start {
+    pub env: BTreeMap<String, String>,
+    /// Leaves out the indexes that succeeded in the newest run, and takes that run's variables.
+    pub failed: bool,
+}
+
+/// Where the output of an ended attempt is. The masters ask for it once they have forgotten the task.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Output {
+    pub role: String,
+    pub agent: u64,
+    pub launch: u64,
+    /// Of standard output and standard error.
+    pub last_lines: Option<[String; 2]>,
 }

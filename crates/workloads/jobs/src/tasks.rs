@@ -7,6 +7,10 @@ use imbl::OrdMap;
 use proffer_types::{AgentId, Reason, Source, Status, TaskState};
 
 use crate::Jobs;
+use crate::avoid::Failures;
+
+/// Added to a time limit before a task on an unreachable agent counts as ended, for the differences between clocks.
+const LIMIT_MARGIN_MS: u64 = 10_000;
 
 /// A task id: `job:ID:RUN:INDEX:ATTEMPT`. No id of a service or package has a colon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +63,10 @@ impl Task {
 
 /// The tasks that have not ended, and those whose result is not stored yet. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub struct Tasks(pub OrdMap<TaskName, Arc<Task>>);
+pub struct Tasks {
+    pub by_name: OrdMap<TaskName, Arc<Task>>,
+    pub(crate) failures: Failures,
+}
 
 impl Tasks {
     /// By index.
@@ -69,12 +76,12 @@ impl Tasks {
         run: &Arc<str>,
     ) -> impl Iterator<Item = (&'a TaskName, &'a Task)> + use<'a> {
         let name = |index| TaskName { job: Arc::clone(job), run: Arc::clone(run), index, attempt: 0 };
-        self.0.range(name(0)..name(u32::MAX)).map(|(name, task)| (name, &**task))
+        self.by_name.range(name(0)..name(u32::MAX)).map(|(name, task)| (name, &**task))
     }
 
     /// Takes a status, unless the task is known to have ended.
     pub fn update(&mut self, name: TaskName, mut task: Task) {
-        if let Some(known) = self.0.get(&name) {
+        if let Some(known) = self.by_name.get(&name) {
             if known.has_ended() {
                 return;
             }
@@ -83,21 +90,40 @@ impl Tasks {
         if task.status.state == TaskState::Running {
             task.started_ms.get_or_insert(task.status.wall_ms);
         }
-        self.0.insert(name, Arc::new(task));
+        self.by_name.insert(name, Arc::new(task));
     }
 
     /// Ends a task that the masters refused or no longer have.
     pub fn end(&mut self, name: &TaskName, state: TaskState, message: String, now: u64) {
-        if let Some(task) = self.0.get_mut(name).filter(|task| !task.has_ended()) {
+        if let Some(task) = self.by_name.get_mut(name).filter(|task| !task.has_ended()) {
             let status = Status::new(state, Reason::None, Source::Master);
             Arc::make_mut(task).status = Status { message, wall_ms: now, ..status };
         }
     }
 
     pub fn killed(&mut self, name: &TaskName) {
-        if let Some(task) = self.0.get_mut(name) {
+        if let Some(task) = self.by_name.get_mut(name) {
             Arc::make_mut(task).is_killed = true;
         }
+    }
+
+    /// Ends the unreachable tasks that no run should wait for any longer. The masters keep their kills until the agent returns.
+    pub fn give_up(&mut self, jobs: &Jobs, now: u64) {
+        let unreachable = self.by_name.iter().filter(|(_, task)| task.status.state == TaskState::Unreachable);
+        let ended = Vec::from_iter(unreachable.filter_map(|(name, task)| {
+            let run = jobs.run_of(name).filter(|run| run.awaits(name));
+            let limit_ms = run.and_then(|run| run.definition.as_ref()?.time_limit_ms());
+            let why = if limit_ms.is_some_and(|it| {
+                now > it.saturating_add(task.started_ms.unwrap_or(task.status.wall_ms) + LIMIT_MARGIN_MS)
+            }) {
+                "the task's time limit has passed"
+            } else {
+                (task.is_killed && run.is_none_or(|run| run.is_stopped))
+                    .then_some("the task may still run")?
+            };
+            Some((name.clone(), format!("{} is unreachable, and {why}", task.host)))
+        }));
+        ended.into_iter().for_each(|(name, message)| self.end(&name, TaskState::Failed, message, now));
     }
 
     /// Drops the ended tasks whose result `stored` has, or does not need. Their statuses may then be acknowledged.
@@ -105,8 +131,18 @@ impl Tasks {
         let is_settled = |(name, task): &(&TaskName, &Arc<Task>)| {
             task.has_ended() && !stored.run_of(name).is_some_and(|run| run.awaits(name))
         };
-        for name in Vec::from_iter(self.0.iter().filter(is_settled).map(|(name, _)| name.clone())) {
-            self.0.remove(&name);
+        for name in Vec::from_iter(self.by_name.iter().filter(is_settled).map(|(name, _)| name.clone())) {
+            let Some((task, entry)) = self.by_name.remove(&name).zip(stored.get(&name.job)) else { continue };
+            let Status { state, source, wall_ms, .. } = task.status;
+            if matches!(state, TaskState::Finished | TaskState::Failed) && source != Source::Master {
+                self.failures.record(
+                    entry.role(),
+                    &name.job,
+                    task.agent,
+                    state == TaskState::Failed,
+                    wall_ms,
+                );
+            }
         }
     }
 }

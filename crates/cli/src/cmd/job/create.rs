@@ -20,6 +20,10 @@ pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
         (labels::PARALLELISM, text(args.parallelism)),
         (labels::GANG, text(args.gang)),
         (labels::RETRIES, text(Some(run.retries).filter(|retries| *retries > 0))),
+        (labels::PRIORITY, args.priority.map(|it| it.to_string())),
+        (labels::MAX_FAILURES, text(args.max_failures)),
+        (labels::REVOCABLE, run.revocable.then(|| "true".into())),
+        (labels::ROLE, app["role"].as_str().map(str::to_owned)),
         (labels::TIMEOUT, args.timeout.clone()),
         (labels::REPLACE, (args.concurrency == Concurrency::Replace).then(|| "true".into())),
     ] {
@@ -55,9 +59,7 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
     let no_ports = "a gang's rank 0 gets MASTER_PORT; for a server, use `proffer service run`";
     let own = [
         (run.name.is_some(), "--name", "the job's id is the first argument"),
-        (run.role.as_str() != "*", "--role", "on a secured cluster, the role of the job eng.backup is eng"),
         (run.detach, "--detach", "a job always runs in the background"),
-        (run.revocable, "--revocable", "jobs run only on regular resources"),
         (run.tty, "--tty", "use `proffer exec -it TASK` once it runs"),
         (run.ports.is_some(), "--ports", no_ports),
         (!run.publish.is_empty(), "--publish", no_ports),
@@ -176,7 +178,7 @@ mod tests {
         for (flags, named) in [
             ("--ports 1", "--ports"),
             ("-p 80", "--publish"),
-            ("--role eng", "--role"),
+            ("--max-failures 2", "--array"),
             ("-t", "--tty"),
             ("--shm-size 1MiB", "--shm-size"),
             ("--hostname h", "--image"),

@@ -48,11 +48,8 @@ pub(super) async fn logs(cluster: &Cluster, args: JobLogsArgs) -> Result<(), Fai
     };
     let printed = crate::cmd::logs::print(cluster, framework, task, args.output).await;
     printed.map_err(|failure| match failure.code {
-        Code::NotFound => Failure::new(Code::NotFound, format!("cannot read {name}: {}", failure.what)).next(format!(
-            "output is available while the masters remember the task, as one of the last 1,000 that ended, and {} keeps its \
-             sandbox",
-            clean(&attempt.host)
-        )),
+        Code::NotFound => Failure::new(Code::NotFound, format!("cannot read {name}: {}", failure.what))
+            .next(format!("output is available while {} keeps the sandbox", clean(&attempt.host))),
         _ => failure,
     })
 }

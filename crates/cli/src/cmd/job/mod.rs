@@ -8,7 +8,7 @@ mod wait;
 use std::path::Path;
 
 use proffer_client::api::Request;
-use proffer_jobs::status::{Explanation, Job, JobDetail, Run, Runs, Saved};
+use proffer_jobs::status::{Explanation, Job, JobDetail, Queued, Run, Runs, Saved, Start};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -29,13 +29,17 @@ pub(crate) async fn job(cluster: &Cluster, verb: JobVerb, out: &Out) -> Result<u
             save(cluster, &id, &definition, "", out).await?;
         }
         JobVerb::Create(args) => {
-            let query = if args.force { "" } else { "?create=true" };
+            let query = if args.force { "" } else { "&create=true" };
             let saved = save(cluster, &args.id, &create::definition(&args)?, query, out).await;
             saved.map_err(|failure| match failure.code {
                 Code::Conflict if !args.force => failure.next("add --force to replace it"),
                 _ => failure,
             })?;
         }
+        JobVerb::Queue => out.list(&api::items::<Queued>(
+            api::call(cluster, request("GET", "job-queue")).await.map_err(unsupported)?,
+            "queue",
+        )?)?,
         JobVerb::List => out.list(&jobs(cluster).await?)?,
         JobVerb::Show { id, run: Some(run), .. } => {
             render::show_run(out, &call(cluster, "GET", &id.job, &format!("/runs/{run}")).await?)?;
@@ -44,8 +48,8 @@ pub(crate) async fn job(cluster: &Cluster, verb: JobVerb, out: &Out) -> Result<u
             let detail: JobDetail = call(cluster, "GET", &id.job, "").await?;
             if definition { out.document(&detail.definition)? } else { render::show_job(out, &detail)? }
         }
-        JobVerb::Run { id, wait, timeout } => {
-            let run = start(cluster, &id.job).await?;
+        JobVerb::Run { id, env, failed, wait, timeout } => {
+            let run = start(cluster, &id.job, Start { env: env.into_iter().collect(), failed }).await?;
             if !wait || out.format() == Format::Table {
                 report(out, &run, &[&run], &format!("run {} of {} started", clean(&run.id), id.job))?;
             }
@@ -90,8 +94,10 @@ pub(super) async fn jobs(cluster: &Cluster) -> Result<Vec<Job>, Failure> {
 /// For routes that need no existing job, where only an older daemon responds with 404.
 fn unsupported(failure: Failure) -> Failure {
     match failure.code {
-        Code::NotFound => Failure::new(Code::Failed, "this version of proffer-services has no jobs")
-            .next("upgrade it, then run `proffer admin finish-upgrade`"),
+        Code::NotFound => {
+            Failure::new(Code::Failed, "this version of proffer-services has no jobs, or not this command")
+                .next("upgrade it, then run `proffer admin finish-upgrade`")
+        }
         _ => failure,
     }
 }
@@ -141,7 +147,7 @@ async fn save(
     query: &str,
     out: &Out,
 ) -> Result<(), Failure> {
-    let request = route("PUT", id, query).with_json(definition.to_string());
+    let request = route("PUT", id, &format!("?quota=true{query}")).with_json(definition.to_string());
     let saved: Saved = api::call(cluster, request).await.map_err(unsupported)?;
     for warning in &saved.warnings {
         tell!("proffer: warning: {}", clean(warning));
@@ -154,8 +160,16 @@ async fn save(
 }
 
 /// Never repeats the request, because that could start a second run.
-async fn start(cluster: &Cluster, id: &str) -> Result<Run, Failure> {
-    call(cluster, "POST", id, "/runs").await.map_err(|failure| match failure.code {
+async fn start(cluster: &Cluster, id: &str, start: Start) -> Result<Run, Failure> {
+    let result = if start == Start::default() {
+        call(cluster, "POST", id, "/runs").await
+    } else {
+        call::<Job>(cluster, "GET", id, "").await?;
+        api::call(cluster, route("POST", id, "/start").with_json(serde_json::json!(start).to_string()))
+            .await
+            .map_err(unsupported)
+    };
+    result.map_err(|failure| match failure.code {
         Code::Unavailable if failure.next.is_empty() => failure
             .next(format!("before you retry, check with `proffer job runs {id}` whether a run has started")),
         _ => failure,
@@ -176,6 +190,12 @@ async fn remove(cluster: &Cluster, id: &str, stop: bool) -> Result<Job, Failure>
 
 /// Prints the result of a change to runs; with `--quiet`, only their ids.
 fn report(out: &Out, record: &impl serde::Serialize, runs: &[&Run], text: &str) -> Result<(), Failure> {
+    for run in runs.iter().filter(|run| run.stopping && run.unreachable > 0) {
+        tell!(
+            "proffer: warning: run {} has tasks on an unreachable agent. They may still run, also beside the next run, and are killed when it returns",
+            clean(&run.id)
+        );
+    }
     if out.is_quiet() && out.format() == Format::Table {
         return out.text(&String::from_iter(runs.iter().map(|run| clean(&run.id) + "\n")));
     }

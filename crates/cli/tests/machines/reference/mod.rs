@@ -54,6 +54,7 @@ fn three_machines_recover_and_lose_no_row() {
 
     let mut guestbook =
         var("PROFFER_SITE_LAYOUT").ok().map(|layout| guestbook::Guestbook::deploy(&operator, &layout));
+    workload::start_backlog(&operator);
     let visitors = Visitors::start(&site);
     let (began, mut verdict) = (Instant::now(), Verdict::default());
     let short = [Round {
@@ -82,6 +83,7 @@ fn three_machines_recover_and_lose_no_row() {
         }
     }
     let (served, rows) = visitors.stop();
+    workload::stop_backlog(&operator);
     workload::check_results(&operator, &rows);
     let Some(length) = length else { return };
 

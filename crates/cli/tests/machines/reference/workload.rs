@@ -53,6 +53,28 @@ pub(super) fn deploy(operator: &Operator, host: &str, version: usize) {
     }
 }
 
+/// Arrays that fill the limit of the site's own team, and the rest of the cluster.
+const BACKLOG: [(&str, f32); 2] = [("eng.backlog", 0.25), ("batch.backlog", 0.5)];
+
+pub(super) fn start_backlog(operator: &Operator) {
+    for (id, cpus) in BACKLOG {
+        let command = "sh -c 'exec sleep $((8 + PROFFER_ARRAY_INDEX % 13))'";
+        operator.on(HOSTS[0], &format!("proffer job create {id} --array 100000 --cpus {cpus} --retries 9 --timeout 30s -- {command} && proffer job run {id}"));
+        operator.until(HOSTS[0], &format!("proffer job runs {id} -o json"), |it| {
+            it["runs"][0]["status"] == "ACTIVE"
+        });
+    }
+}
+
+pub(super) fn stop_backlog(operator: &Operator) {
+    for (id, _) in BACKLOG {
+        operator.until(HOSTS[0], &format!("proffer job runs {id} -o json"), |it| {
+            it["runs"][0]["succeeded"].as_u64() > Some(0) && it["runs"][0]["failed"] == 0
+        });
+        operator.on(HOSTS[0], &format!("proffer job remove --stop {id}"));
+    }
+}
+
 /// A thousand short tasks and some large secrets. Every tenth round also deploys, and reads the tasks' output.
 pub(super) fn churn(operator: &Operator, round: usize, secrets: usize) {
     let is_tenth = round.is_multiple_of(10);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use askama::Template;
-use proffer_jobs::status::{Job, Status};
+use proffer_jobs::status::{Job, Queued, Status};
 
 use super::{job_status, job_url, run_state, run_url};
 use crate::data::{Frame, Pages};
@@ -14,12 +14,17 @@ use crate::page::Page;
 use crate::tasks::Pager;
 use crate::words::Word;
 
+/// The positions that are shown of each role's queue.
+const POSITIONS: u32 = 10;
+
 /// `/ui/jobs`.
 #[derive(Clone, Debug, Default)]
 pub struct Jobs {
     /// The rows of this page.
     pub jobs: Vec<Job>,
     pub page: Pages,
+    /// The runs that wait for room.
+    pub queue: Vec<Queued>,
     /// How many jobs have each [`job_status`], before the filter.
     pub statuses: BTreeMap<&'static str, u64>,
     /// The filter.
@@ -36,6 +41,8 @@ struct View<'a> {
     title: String,
     sub: String,
     rows: Vec<Row>,
+    /// Each with its link and its expected start.
+    queue: Vec<(&'a Queued, Word, String)>,
     pager: Pager,
 }
 
@@ -81,6 +88,19 @@ pub fn jobs(frame: &Frame, data: &Jobs) -> Page {
         title: if all == 0 { "Jobs".into() } else { things(all, "job") },
         sub: statement(&Vec::from_iter(data.statuses.iter().map(status)).join(", ")),
         rows: data.jobs.iter().map(row).collect(),
+        queue: data
+            .queue
+            .iter()
+            .filter(|it| it.position <= POSITIONS)
+            .map(|it| {
+                let start = it
+                    .expected_start_at
+                    .as_deref()
+                    .and_then(moment)
+                    .map_or_else(|| NONE.into(), |at| clock(at, now));
+                (it, Word::link(it.job.clone(), run_url(&it.job, &it.run)), start)
+            })
+            .collect(),
         pager: Pager::new(&data.page, data.jobs.len()),
     })
 }

@@ -110,6 +110,14 @@ pub(crate) fn all(frame: &Frame, page: &JobPage) -> Vec<(&'static str, Page)> {
     let frame = &Frame { may_act: true, ..frame.clone() };
     let (job, runs) = (&page.detail.job, &page.runs.runs);
     let list = Jobs {
+        queue: vec![proffer_jobs::status::Queued {
+            job: job.id.clone(),
+            run: "1".into(),
+            role: job.role.clone(),
+            position: 1,
+            missing: vec![job.description.clone()],
+            ..Default::default()
+        }],
         jobs: vec![job.clone(), Job { paused: true, last_run: None, next_run_at: None, ..job.clone() }],
         page: Pages { first: 1, rows: 2, ..Pages::default() },
         statuses: [("OVERDUE", 1), ("PAUSED", 1)].into(),

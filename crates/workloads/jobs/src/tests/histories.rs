@@ -38,6 +38,7 @@ impl History {
             json!({"PROFFER_REPLACE": "true"}),
             json!({"PROFFER_ARRAY": "6", "PROFFER_PARALLELISM": "2"}),
             json!({"PROFFER_GANG": "3"}),
+            json!({"PROFFER_ARRAY": "6", "PROFFER_MAX_FAILURES": "1", "PROFFER_PRIORITY": "5"}),
             json!({"PROFFER_GANG": "2", "PROFFER_GANG_SUCCESS": "leader"}),
         ]);
         if self.below(3) > 0 {

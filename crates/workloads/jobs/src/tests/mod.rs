@@ -2,6 +2,8 @@
 
 mod histories;
 mod input;
+mod outcomes;
+mod queue;
 mod runs;
 mod times;
 
@@ -15,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::{
     Definition, Entry, Jobs, Offer, Refusal, Report, Room, Task, TaskName, Tasks, Zones, kills, parse_job,
-    place, status, wants, wishes, writes,
+    place, status, wants, writes,
 };
 
 /// A time in 2027, as `MM-DD HH:MM` in UTC.
@@ -66,6 +68,8 @@ struct World {
     tasks: Tasks,
     /// The daemon crashes after so many more calls.
     crash_after: Option<u64>,
+    /// The agent on which every task fails at once.
+    broken: Option<u64>,
     crashes: u64,
 }
 
@@ -85,6 +89,7 @@ impl World {
             jobs: Jobs::new(Zones::bundled()),
             tasks: Tasks::default(),
             crash_after: None,
+            broken: None,
             crashes: 0,
         }
     }
@@ -115,8 +120,21 @@ impl World {
     }
 
     fn start(&mut self, id: &str) {
-        let entry = self.jobs.start(self.jobs.get(id).unwrap(), "test".into(), self.now).unwrap();
+        self.start_with(id, status::Start::default()).unwrap();
+    }
+
+    fn start_with(&mut self, id: &str, start: status::Start) -> Result<(), Refusal> {
+        let entry = self.jobs.start(self.jobs.get(id).unwrap(), "test".into(), start, self.now)?;
         self.write(id, Some(entry));
+        Ok(())
+    }
+
+    /// Defines a job with labels such as `ARRAY=3 RETRIES=1`, and starts it.
+    fn submit(&mut self, id: &str, command: &str, labels: &str) {
+        let pairs = labels.split(' ').filter_map(|it| it.split_once('='));
+        let labels = Value::from_iter(pairs.map(|(key, value)| (format!("PROFFER_{key}"), value)));
+        self.define(&job(id, command, &json!({"labels": labels}))).unwrap();
+        self.start(id);
     }
 
     fn fail_over(&mut self) {
@@ -168,6 +186,7 @@ impl World {
     /// One turn of the daemon. Returns whether it has made a call.
     fn turn(&mut self) -> Option<bool> {
         self.observe();
+        self.tasks.give_up(&self.jobs, self.now);
         let mut draft = self.jobs.clone();
         let changed = draft.advance(&self.tasks, self.now, |_| Room::Ample);
         for id in &changed {
@@ -175,9 +194,13 @@ impl World {
             self.called()?;
         }
         self.tasks.settle(&self.jobs);
-        let settled = self.processes.keys().filter(|name| !self.tasks.0.contains_key(*name));
+        let settled = self
+            .processes
+            .iter()
+            .filter(|(name, it)| it.task.has_ended() && !self.tasks.by_name.contains_key(*name))
+            .map(|(name, _)| name);
         for name in Vec::from_iter(settled.cloned()) {
-            assert!(self.processes.remove(&name).unwrap().task.has_ended());
+            self.processes.remove(&name);
             self.called()?;
         }
         let kills = kills(&self.jobs, &self.tasks);
@@ -190,16 +213,17 @@ impl World {
     }
 
     fn launch(&mut self) -> Option<bool> {
-        let (cluster, wants) = (self.cluster(), wants(&self.jobs, &self.tasks, self.now));
+        let (cluster, wants) = (self.cluster(), wants(&self.jobs, &self.tasks, &self.cluster(), self.now));
         let role = Role::new("jobs").unwrap();
         let offers = cluster.agents().map(|it| Offer {
             agent: it.id,
             role: role.clone(),
             free: it.free.clone(),
+            tag: None,
             volumes: Default::default(),
         });
         let offers = Vec::from_iter(offers);
-        let launches = place(&wants, &offers, &cluster, &wishes(&wants, &cluster, self.now).gangs);
+        let launches = place(&wants, &offers, &cluster);
         for accept in launches.chunk_by(|one, next| one.want == next.want) {
             let spec = serde_json::to_value(&wants[accept[0].want].definition.job).unwrap();
             let words = spec["run"]["cmd"].as_str().unwrap().split(' ').map(|word| word.parse().unwrap());
@@ -210,8 +234,8 @@ impl World {
                 let process = Process {
                     task: Task::staged(agent, cluster.host(agent).into()),
                     resources: launch.resources.clone(),
-                    seconds_left: words[0].into(),
-                    exit_code: (words.get(1) == Some(&name.index)).into(),
+                    seconds_left: if self.broken == Some(agent.0) { 0 } else { words[0].into() },
+                    exit_code: (words.get(1) == Some(&name.index) || self.broken == Some(agent.0)).into(),
                 };
                 self.processes.insert(name.clone(), process);
                 self.started.push(Started { name, at: self.now, env: launch.env.iter().cloned().collect() });

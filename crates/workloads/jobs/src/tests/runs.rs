@@ -6,8 +6,8 @@ use proffer_types::{Role, TaskState};
 use serde_json::json;
 
 use super::{World, job};
+use crate::limits;
 use crate::status::Status;
-use crate::{limits, wants, wishes};
 
 fn started(agents: u64, command: &str, more: &serde_json::Value) -> World {
     let mut world = World::new(agents);
@@ -107,7 +107,10 @@ fn gangs_start_and_retry_as_a_whole() {
     world.start("a");
     world.run_for(1);
     let waiting = world.report("a", |report, entry| report.explain(entry)).runs.remove(1);
-    assert_eq!(waiting.message, "3 tasks wait. The agents have room for 1 of the gang's 3 members");
+    assert_eq!(
+        waiting.message,
+        "3 tasks wait. The agents have room for 1 of the gang's 3 members, for lack of CPUs"
+    );
     world.end(&world.alive()[1], TaskState::Killed);
     world.run_for(30);
     assert_eq!(world.starts(), [0, 0, 0, 2, 2, 2, 12, 12, 12]);
@@ -115,7 +118,7 @@ fn gangs_start_and_retry_as_a_whole() {
     let values = |name| Vec::from_iter(retry.iter().map(|it| it.env[name].as_str()));
     assert_eq!((values("RANK"), values("PROFFER_ATTEMPT")), (vec!["0", "1", "2"], vec!["2"; 3]));
     assert_eq!(BTreeSet::from_iter(values("MASTER_PORT")).len(), 1);
-    assert_eq!(values("PROFFER_GANG_HOSTS"), ["10.0.0.1,10.0.0.2,10.0.0.3"; 3]);
+    assert_eq!(values("PROFFER_GANG_HOSTS"), ["10.0.0.1,10.0.0.3,10.0.0.4"; 3], "it failed on the second");
     assert!(world.runs("a").runs.iter().all(|run| run.status == Status::Success));
 }
 
@@ -129,16 +132,6 @@ fn the_leader_of_a_gang_can_decide_its_result() {
 }
 
 #[test]
-fn a_gang_that_does_not_fit_leaves_the_demand_to_other_runs() {
-    let mut world = started(0, "1", &json!({"labels": {"PROFFER_GANG": "3"}}));
-    world.define(&job("b", "1", &json!({}))).unwrap();
-    world.start("b");
-    let wants = wants(&world.jobs, &world.tasks, world.now);
-    let gangs = |seconds: u64| wishes(&wants, &world.cluster(), world.now + seconds * 1_000).gangs.len();
-    assert_eq!([0, 29, 30, 119, 120].map(gangs), [1, 1, 0, 0, 1]);
-}
-
-#[test]
 fn a_run_from_a_backup_gets_no_new_task() {
     for (labels, tasks, status) in [
         (json!({}), 1, Status::Success),
@@ -149,24 +142,5 @@ fn a_run_from_a_backup_gets_no_new_task() {
         world.jobs.after_restore(world.now);
         world.run_for(10);
         assert_eq!((world.started.len(), world.runs("a").runs[0].status), (tasks, status));
-    }
-}
-
-#[test]
-fn agents_with_gpus_get_only_the_attempts_that_fit_nowhere_else() {
-    for (array, expected) in [("1", vec![1]), ("2", vec![0, 1])] {
-        let mut world = World::new(1);
-        let total =
-            proffer_cluster::testing::unreserved(proffer_cluster::quantities([4_000, 1 << 30, 0, 1_000]));
-        world.masters.join(proffer_cluster::testing::agent(0, total));
-        world.define(&job("a", "5", &json!({"labels": {"PROFFER_ARRAY": array}}))).unwrap();
-        world.start("a");
-        let demand =
-            wishes(&wants(&world.jobs, &world.tasks, world.now), &world.cluster(), world.now).requests;
-        let shapes = demand.demand(&Role::new("jobs").unwrap()).unwrap().shapes;
-        assert_eq!(shapes[0].avoid.len(), usize::from(array == "1"));
-        world.settle();
-        let agents = BTreeSet::from_iter(world.processes.values().map(|process| process.task.agent.0));
-        assert_eq!(Vec::from_iter(agents), expected);
     }
 }

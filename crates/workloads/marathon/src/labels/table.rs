@@ -123,6 +123,14 @@ table! {
     GANG = "PROFFER_GANG": Jobs, KeepsRunning, Viewers, AsLabel;
     /// `all` or `leader`: which members decide a gang's result.
     GANG_SUCCESS = "PROFFER_GANG_SUCCESS": Jobs, KeepsRunning, Viewers, AsLabel;
+    /// Orders the jobs of a role. Higher numbers come first.
+    PRIORITY = "PROFFER_PRIORITY": Jobs, KeepsRunning, Viewers, AsLabel;
+    /// Stops an array once this many indexes have failed.
+    MAX_FAILURES = "PROFFER_MAX_FAILURES": Jobs, KeepsRunning, Viewers, AsLabel;
+    /// `true`: a job runs on revocable resources.
+    REVOCABLE = "PROFFER_REVOCABLE": Jobs, KeepsRunning, Viewers, AsLabel;
+    /// The role that owns a job, such as `ml/alice`.
+    ROLE = "PROFFER_ROLE": Jobs, KeepsRunning, Viewers, AsLabel;
 }
 
 /// Other keys with this prefix are probably misspelled.

@@ -1,0 +1,149 @@
+//! The agents that an attempt stays away from although it would fit: for earlier failures, or for announced maintenance.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+use proffer_cluster::{AgentId, Cluster};
+use proffer_types::Role;
+
+use crate::{Definition, Run};
+
+/// Failures in a row after which an agent is avoided.
+const STREAK: u32 = 5;
+/// It is avoided for as long as it has been failing, within these bounds.
+const PAUSE_MIN_MS: u64 = 60_000;
+const PAUSE_MAX_MS: u64 = 3_600_000;
+const STREAKS_MAX: usize = 100_000;
+/// How long a task without a time limit is assumed to run.
+const UNLIMITED_MS: u64 = 3_600_000;
+
+/// The agents of an index's last failures, the newest first.
+pub(crate) type FailedOn = [Option<u64>; 3];
+pub(crate) type Avoided = BTreeMap<AgentId, Why>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Why {
+    Maintenance,
+    Retry,
+    Failing,
+}
+
+impl Why {
+    pub(crate) fn text(self) -> &'static str {
+        match self {
+            Self::Maintenance => "its maintenance could begin before the task ends",
+            Self::Retry => "the task has failed there",
+            Self::Failing => "tasks keep failing there",
+        }
+    }
+}
+
+/// A role, and one of its jobs or all of them. One team's failures say nothing to another.
+type Scope = (Role, Option<Arc<str>>);
+
+/// The failures on each agent since its last success. Not stored.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Failures(OrdMap<(Scope, AgentId), Streak>);
+
+#[derive(Clone, Copy, Debug)]
+struct Streak {
+    count: u32,
+    first_ms: u64,
+    last_ms: u64,
+}
+
+impl Failures {
+    pub(crate) fn record(&mut self, role: &Role, job: &Arc<str>, agent: AgentId, has_failed: bool, now: u64) {
+        if self.0.len() >= STREAKS_MAX {
+            self.0.clear();
+        }
+        for job in [Some(Arc::clone(job)), None] {
+            let key = ((role.clone(), job), agent);
+            let old = self.0.remove(&key).filter(|it| now < it.last_ms + 2 * PAUSE_MAX_MS);
+            if has_failed {
+                let (count, first_ms) = old.map_or((1, now), |it| (it.count + 1, it.first_ms));
+                self.0.insert(key, Streak { count, first_ms, last_ms: now });
+                // For the role each job counts once, so that one broken job keeps nobody else from an agent.
+                if count > 1 {
+                    break;
+                }
+            }
+        }
+    }
+
+    fn agents(&self, scope: Scope, now: u64) -> impl Iterator<Item = AgentId> {
+        let own = self.0.range((scope.clone(), AgentId(0))..=(scope, AgentId(u64::MAX)));
+        let is_paused = move |it: &Streak| {
+            it.count >= STREAK
+                && now < it.last_ms + it.last_ms.saturating_sub(it.first_ms).clamp(PAUSE_MIN_MS, PAUSE_MAX_MS)
+        };
+        own.filter(move |(_, streak)| is_paused(streak)).map(|((_, agent), _)| *agent)
+    }
+}
+
+/// Decides once for all runs of a kind.
+pub(crate) struct Chooser<'a> {
+    cluster: &'a Cluster,
+    failures: &'a Failures,
+    now: u64,
+    maintenance: Vec<(u64, AgentId)>,
+    known: BTreeMap<(u64, bool, FailedOn, Vec<AgentId>), Arc<Avoided>>,
+}
+
+impl<'a> Chooser<'a> {
+    pub(crate) fn new(cluster: &'a Cluster, failures: &'a Failures, now: u64) -> Self {
+        let maintenance = cluster.agents().filter_map(|it| Some((it.maintenance_ms?, it.id))).collect();
+        Self { cluster, failures, now, maintenance, known: BTreeMap::new() }
+    }
+
+    pub(crate) fn avoided(
+        &mut self,
+        run: &Run,
+        definition: &Definition,
+        failed_on: FailedOn,
+    ) -> Arc<Avoided> {
+        let scopes = [Some(Arc::clone(&run.job)), None].map(|job| (definition.role.clone(), job));
+        let failing =
+            Vec::from_iter(scopes.into_iter().flat_map(|scope| self.failures.agents(scope, self.now)));
+        // A scheduled run would miss its starting deadline, and may well end long before its limit.
+        let can_wait = run.start_by_ms.is_none() && definition.time_limit_ms().is_some();
+        let chosen = self.known.entry((definition.kind(), can_wait, failed_on, failing)).or_insert_with_key(
+            |(.., failing)| {
+                let ends_ms = self.now.saturating_add(definition.time_limit_ms().unwrap_or(UNLIMITED_MS));
+                let closing = Vec::from_iter(
+                    self.maintenance.iter().filter(|(begins_ms, _)| *begins_ms < ends_ms).map(|(_, id)| *id),
+                );
+                let retries = failed_on.into_iter().flatten().map(|id| (Why::Retry, vec![AgentId(id)]));
+                let mut avoided = Avoided::new();
+                for (why, agents) in [(Why::Maintenance, closing), (Why::Failing, failing.clone())]
+                    .into_iter()
+                    .chain(retries)
+                    .filter(|(_, agents)| !agents.is_empty())
+                {
+                    let more =
+                        Avoided::from_iter(agents.into_iter().map(|id| (id, why)).chain(avoided.clone()));
+                    if (can_wait && why == Why::Maintenance)
+                        || fits_elsewhere(definition, &more, self.cluster)
+                    {
+                        avoided = more;
+                    }
+                }
+                Arc::new(avoided)
+            },
+        );
+        Arc::clone(chosen)
+    }
+}
+
+/// Whether the other agents would have room if they were empty.
+fn fits_elsewhere(definition: &Definition, avoided: &Avoided, cluster: &Cluster) -> bool {
+    let Some(fit) = definition.fit() else { return false };
+    let mut others =
+        cluster.agents().filter(|it| !avoided.contains_key(&it.id) && fit.lacks(it, &it.total).is_empty());
+    let mut room = 0;
+    others.any(|agent| {
+        room += fit.room(&agent.total);
+        room >= definition.policy().layout.together().into()
+    })
+}
