@@ -112,7 +112,30 @@ async fn measure(args: Args) -> Result<(), Failure> {
     print(
         "schedules",
         json!({"jobs": jobs, "define_ms": define_ms, "launches": launched, "last_launch_ms": last_ms}),
-    )
+    )?;
+
+    // Runs of ten tasks each, in 500 sizes of which none fits.
+    for n in 0..args.tasks.div_ceil(200).min(500) {
+        let mut job = job("labels", json!({"PROFFER_ARRAY": "10"}));
+        job["run"]["cpus"] = (100 + n).into();
+        call(&admin, "PUT", &format!("/waiting{n}"), Some(job)).await?;
+        let path = format!("/waiting{n}/runs");
+        let mut starts = JoinSet::new();
+        tokio::task::LocalSet::new()
+            .run_until(async {
+                for _ in 0..20 {
+                    let (admin, path) = (admin.clone(), path.clone());
+                    starts.spawn_local(async move { call(&admin, "POST", &path, None).await });
+                }
+                starts.join_all().await.into_iter().try_for_each(|result| result.map(drop))
+            })
+            .await?;
+    }
+    let began = Instant::now();
+    let queue = call(&admin, "GET", "", None).await?;
+    let runs: u64 =
+        queue["jobs"].as_array().into_iter().flatten().filter_map(|job| job["active_runs"].as_u64()).sum();
+    print("waiting", json!({"runs": runs, "tasks": runs * 10, "list_ms": began.elapsed().as_millis()}))
 }
 
 /// A job whose tasks are those of the plain framework, with one more key.

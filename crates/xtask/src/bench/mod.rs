@@ -19,6 +19,7 @@ mod look;
 mod many;
 mod mesos;
 mod peers;
+mod queue;
 mod restart;
 mod services;
 mod sharing;
@@ -74,6 +75,8 @@ enum What {
     Many(many::Args),
     /// The launch rate through the Mesos JSON API, relative to gRPC.
     Mesos(mesos::Args),
+    /// A trace of mixed jobs at 90% load, beside a model of EASY backfill or beside Slurm.
+    Queue(queue::Args),
     /// Many services on simulated agents: planning time, memory, takeover, and the start of a new app.
     Services(services::Args),
     /// A compressed day of nginx, Redis and a batch backlog on one agent: utilization, throughput and web latency.
@@ -103,6 +106,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         }
         What::Many(args) => many::run(args),
         What::Mesos(args) => mesos::run(args),
+        What::Queue(args) => queue::run(args),
         What::Services(args) => services::run(args),
         What::Sharing(args) => sharing::run(args),
         What::Siblings(args) => siblings::run(args),
