@@ -538,6 +538,7 @@ fn the_shapes_of_a_gang_do_not_count_the_same_free_room() {
     while world.cloud.is_empty() {
         world.advance();
     }
+    world.cloud.values_mut().for_each(|machine| machine.is_broken = false);
     world.connect(&world.cloud.keys().next().unwrap().clone());
     for (size, missing) in [("cpus:8", 2), ("cpus:4", 1), ("cpus:2", 0)] {
         let gang =

@@ -51,7 +51,7 @@ pub(super) fn call_of(header: &Header, request: &Request) -> Call {
             // Some frameworks ask for everything twice, so that the offers of queues meet every fault.
             let again = demand
                 .iter()
-                .filter(|it| call.framework.0 % 2 == 0 && !it.gang)
+                .filter(|it| call.framework.0.is_multiple_of(2) && !it.gang)
                 .map(|it| proffer_types::demand::QueueEntry::new(1, it.clone()));
             Call::SetDemand { call, role, queue: again.filter(|it| !it.is_revocable()).collect(), demand }
         }

@@ -243,6 +243,7 @@ impl Allocator {
         );
         self.end_holds(|it| it.client == at && ended.contains(&it.tag));
         if is_queuing && !was_queuing {
+            self.client_mut(at).queue.served_ms = self.now_ms;
             self.reconsider();
         }
         is_queuing

@@ -98,6 +98,11 @@ impl Allocator {
         for (number, item) in wants.items.iter().enumerate() {
             let mut missing = u64::from(item.unmet()).min(most - placement.placed);
             for (position, at) in agents.iter().enumerate() {
+                // On an agent that later holds wait for, it may take only what it holds.
+                let shared = access.own.map(|own| &self.holds.all[own..]).filter(|all| {
+                    all[0].places.contains_key(at) && all[1..].iter().any(|it| it.places.contains_key(at))
+                });
+                let layout = layout.or_else(|| shared?.first().filter(|_| access.guarantee.is_none()));
                 let (spot, allowed) =
                     (self.spot(*at, self.now_ms), layout.map_or(missing, |hold| hold.count(*at, number)));
                 if missing == 0 {

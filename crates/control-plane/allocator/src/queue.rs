@@ -20,6 +20,8 @@ pub(crate) struct Queue {
     pub(crate) entries: Vec<Wants>,
     /// Whether its services precede the batch work of other clients.
     pub(crate) is_trusted: bool,
+    /// When it last had an offer, or began to wait.
+    pub(crate) served_ms: u64,
     /// By agent.
     pub(crate) offers: BTreeMap<u32, Vec<(Allotment, Resources)>>,
     /// Until when a tag is not offered an agent.
@@ -159,10 +161,10 @@ impl Allocator {
                 if self.stuck.contains(&(client, wants.tag)) {
                     return None;
                 }
-                let mut placements = self
-                    .accesses(client, Some(wants), spot.agent)
-                    .map(|access| self.place_on(&access, wants, &[spot.at], None));
-                let placement = placements.find(|it| it.placed > 0)?;
+                let placement = self.accesses(client, Some(wants), spot.agent).find_map(|access| {
+                    Some(self.place_on(&access, wants, &[spot.at], None))
+                        .filter(|it| it.placed > 0 && !self.is_needless(&access, Some(wants)))
+                })?;
                 Some(if wants.is_gang {
                     Decision::Gang(client, wants.tag)
                 } else {

@@ -65,6 +65,7 @@ impl Allocator {
         self.end_refusals();
         if let Some(occupants) = occupants {
             self.review_holds(occupants);
+            self.hold_for_starved(occupants);
         }
         self.sorter.settle();
         let (mut grants, end) = (Vec::new(), self.visits.saturating_add(budget as u64));
@@ -227,6 +228,7 @@ impl Allocator {
         self.count_idle(at);
         let grant = self.grant(at, client, part, allotment);
         if let Some(allotment) = grant.allotment.as_deref() {
+            self.client_mut(client).queue.served_ms = self.now_ms;
             self.client_mut(client).queue.add_offer(at, allotment.clone(), grant.resources.clone());
             self.refresh_active(client);
         } else if let Some(wants) = &mut self.client_mut(client).wants {

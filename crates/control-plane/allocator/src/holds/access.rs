@@ -21,7 +21,7 @@ pub(crate) struct Access {
     /// The position of its hold.
     pub(crate) own: Option<usize>,
     /// The account whose guarantee it invokes, and what is left of that.
-    guarantee: Option<(u32, PerKind)>,
+    pub(crate) guarantee: Option<(u32, PerKind)>,
 }
 
 impl Allocator {
@@ -72,6 +72,13 @@ impl Allocator {
         }
         .into_iter()
         .flatten()
+    }
+
+    /// Whether a demand invokes its guarantee although it fits somewhere without that.
+    pub(crate) fn is_needless(&self, access: &Access, wants: Option<&Wants>) -> bool {
+        let Some(wants) = wants.filter(|it| access.guarantee.is_some() && !it.is_gang) else { return false };
+        let plain = Access { guarantee: None, ..access.clone() };
+        self.open.iter().any(|at| self.place_on(&plain, wants, &[at], None).placed > 0)
     }
 
     /// The holds that a demand must respect on an agent, or with `None` under a quota.

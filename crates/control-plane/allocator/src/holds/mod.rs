@@ -7,7 +7,7 @@
 mod access;
 mod plan;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_types::demand::Purpose;
 use proffer_types::{AgentId, Quantities, Resources, Role};
@@ -28,6 +28,8 @@ const PERIOD_MS: u64 = 10_000;
 /// Planning may examine this many agents and tasks per millisecond, and save that up for `BURST_MS`.
 const WORK_PER_MS: u64 = 100;
 const BURST_MS: u64 = 2_000;
+/// How long a team without any batch work waits before it has room held out of turn.
+const STARVED_MS: u64 = 60_000;
 /// Holds for the batch work of one client.
 const BATCH_HOLDS_MAX: usize = 4;
 /// Clients that are examined before a grant.
@@ -52,6 +54,7 @@ pub(crate) struct Holds {
     /// Whether something has happened since they were planned.
     pub(crate) is_stale: bool,
     planned_ms: u64,
+    starved_ms: u64,
     /// The work done so far, on a scale of `WORK_PER_MS` per millisecond of cluster time.
     work: u64,
     /// Until when a client's tag is not planned for.
@@ -67,8 +70,9 @@ pub(crate) struct Hold {
     rank: Purpose,
     /// When all of it will be free.
     pub(crate) start_ms: u64,
-    /// Until when its room is lent: its start, or if that is unknown, the latest known time that it waits for.
+    /// Until when its room is lent: its start, if that is known.
     pub(crate) lent_ms: u64,
+    since_ms: u64,
     /// When its tasks will have ended; `None` for a service.
     ends_ms: Option<u64>,
     /// Counts towards its client's share and limits.
@@ -167,7 +171,54 @@ impl Allocator {
         occupants: Option<Occupants<'_>>,
     ) -> bool {
         let Some(occupants) = occupants else { return false };
-        for (client, tag) in self.overtaken(taker, tag, at) {
+        self.hold_first(self.overtaken(taker, tag, at), occupants)
+    }
+
+    /// A team whose services exceed its fair share is never next. It still gets to run one job at a time.
+    pub(crate) fn hold_for_starved(&mut self, occupants: Occupants<'_>) {
+        if self.now_ms < self.holds.starved_ms + STARVED_MS / 4 {
+            return;
+        }
+        self.holds.starved_ms = self.now_ms;
+        let mut starved = Vec::from_iter(self.queuing.iter().filter(|it| {
+            self.active.contains(*it) && self.client(*it).queue.served_ms + STARVED_MS <= self.now_ms
+        }));
+        if starved.is_empty() {
+            return;
+        }
+        starved.sort_by_key(|it| self.client(*it).queue.served_ms);
+        let agents = self.agents.iter().flatten().filter(|it| it.reach != crate::Reach::Lost);
+        let busy = BTreeSet::from_iter(agents.flat_map(|it| occupants(it.id)).map(|it| it.role.team()));
+        for client in starved {
+            let team = self.client(client).role.team();
+            if !busy.contains(team)
+                && !self
+                    .holds
+                    .all
+                    .iter()
+                    .any(|it| it.purpose == Purpose::Batch && self.client(it.client).role.team() == team)
+            {
+                self.hold_first(
+                    self.client(client)
+                        .queue
+                        .waiting()
+                        .take(OVERTAKEN_MAX)
+                        .map(|it| (client, it.tag))
+                        .collect(),
+                    occupants,
+                );
+            }
+        }
+    }
+
+    /// Holds room for the first of these demands that has none and finds a place.
+    fn hold_first(&mut self, demands: Vec<(u32, u64)>, occupants: Occupants<'_>) -> bool {
+        for (client, tag) in demands {
+            if self.holds.position(client, tag).is_some()
+                || self.holds.rests.get(&(client, tag)).is_some_and(|until_ms| self.now_ms < *until_ms)
+            {
+                continue;
+            }
             if self.holds.work / WORK_PER_MS > self.now_ms + BURST_MS {
                 break;
             }
@@ -191,7 +242,7 @@ impl Allocator {
         false
     }
 
-    /// The demands without a hold that come before the taker's and compete with it, in order.
+    /// The demands that come before the taker's and compete with it, in order.
     fn overtaken(&self, taker: u32, tag: u64, at: u32) -> Vec<(u32, u64)> {
         if self.stating.is_empty() && self.queuing.is_empty() && self.replacing.is_empty() {
             return Vec::new();
@@ -209,8 +260,7 @@ impl Allocator {
                 .filter(|it| it.purpose == Purpose::Replacement && competes(client, it));
             found.extend(lost.map(|it| (client, it.tag)));
         }
-        let (is_owed, mut examined, mut is_next) =
-            (|client: u32| self.ledger.is_owed(self.client(client).account), 0, true);
+        let (mut examined, mut is_next) = (0, true);
         let mut examine = |client: u32| {
             let ahead =
                 self.client(client).demands().take_while(|it| client != taker || (tag > 0 && it.tag != tag));
@@ -243,17 +293,33 @@ impl Allocator {
                 if client == taker || examined > OVERTAKEN_MAX {
                     return Some(());
                 }
-                if is_owed(client) >= is_owed(taker) && !self.must_answer(client) {
+                if !self.must_answer(client) {
                     examine(client);
                 }
                 None
             });
             examine(taker);
+            // Among clients that have nothing the order is arbitrary, so the one that has waited longer counts as ahead.
+            let is_tied = |it: &u32| {
+                *it != taker
+                    && self.client(*it).holdings == 0
+                    && self.active.contains(*it)
+                    && self.client(*it).queue.served_ms <= self.client(taker).queue.served_ms
+            };
+            if tag > 0 && self.client(taker).holdings == 0 && self.holds.position(taker, tag).is_none() {
+                self.queuing
+                    .iter()
+                    .filter(is_tied)
+                    .filter(|it| {
+                        self.client(*it).queue.waiting().next().is_some_and(|wants| {
+                            wants.is_gang || !self.fits(*it, wants, spot, &spot.agent.free)
+                        })
+                    })
+                    .take(OVERTAKEN_MAX)
+                    .for_each(examine);
+            }
         }
-        found.retain(|key| {
-            self.holds.position(key.0, key.1).is_none()
-                && self.holds.rests.get(key).is_none_or(|until_ms| *until_ms <= self.now_ms)
-        });
+
         found
     }
 
@@ -278,6 +344,10 @@ impl Allocator {
                 || old.lent_ms.max(self.now_ms + ACCEPT_MS) < new.lent_ms
             {
                 self.release_room(Vec::from_iter(old.places.keys().chain(new.places.keys()).copied()));
+            }
+            // A role within its guarantee passes held room while it sees other room, which may be gone now.
+            for at in new.places.keys().filter(|at| !self.ledger.is_empty() && self.open.contains(**at)) {
+                self.dirty.insert(*at);
             }
             self.holds.all[position] = new;
         }

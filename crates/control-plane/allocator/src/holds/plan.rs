@@ -103,6 +103,7 @@ impl Allocator {
                     rank,
                     start_ms: self.now_ms,
                     lent_ms: 0,
+                    since_ms: old.map_or(self.now_ms, |it| it.since_ms),
                     ends_ms: None,
                     total: Resources::new(),
                     is_guaranteed,
@@ -128,6 +129,10 @@ impl Planner<'_, '_> {
         self.hold.places.first_key_value()?;
         self.await_quotas()?;
         let start_ms = self.hold.start_ms;
+        if start_ms == NEVER {
+            // One endless task must not keep the room idle. Lending it for as long as the hold has lasted at most doubles the wait.
+            self.hold.wait_for(2 * self.allocator.now_ms - self.hold.since_ms);
+        }
         self.hold.ends_ms = (self.wants.purpose == Purpose::Batch)
             .then(|| start_ms.saturating_add(self.wants.time_limit_ms.unwrap_or(NEVER)));
         for (at, mut place) in std::mem::take(&mut self.hold.places) {

@@ -241,6 +241,53 @@ fn room_is_held_under_a_limit_without_keeping_it_from_other_roles() {
 }
 
 #[test]
+fn room_behind_an_endless_task_is_lent_for_as_long_as_it_has_been_held() {
+    let mut world = World::new(&["cpus:4"]);
+    world.submit("a", "cpus:1", 1, 100);
+    world.submit("a", "cpus:4", 1, 5);
+    world.submit("a", "cpus:1", 100, 15).time_limit_ms = Some(15_000);
+    world.run_for(110);
+    assert_eq!((world.starts[&2], world.starts[&3]), (106, 16));
+}
+
+#[test]
+fn a_guarantee_takes_held_room_only_if_there_is_no_other() {
+    let mut world = World::new(&["cpus:4;gpus:1"]);
+    world.quota("a", "cpus:4", "", true);
+    world.stagger("a", false);
+    world.tell(Event::AgentAdded { agent: agent(1), total: r("cpus:3;gpus:2") });
+    world.submit("b", "cpus:4", 1, 5);
+    world.run_for(10);
+    world.submit("a", "cpus:1", 1, 900);
+    world.run_for(30);
+    assert_eq!((world.starts[&5], world.starts[&6]), (40, 10));
+}
+
+#[test]
+fn a_team_whose_services_exceed_its_share_still_runs_a_job() {
+    let mut world = World::new(&["cpus:9"]);
+    world.demand("a", demand("cpus:5", 1));
+    world.stagger("b", false);
+    world.submit("b", "cpus:1", 100, 40);
+    world.submit("a", "cpus:1", 100, 900);
+    world.run_for(200);
+    assert_eq!((world.starts[&6], world.cpus("a")), (60, 6));
+}
+
+#[test]
+fn a_team_with_the_same_share_does_not_overtake_a_large_request() {
+    for (large, small) in [("b", "c"), ("c", "b")] {
+        let mut world = World::new(&["cpus:4"]);
+        world.stagger("a", true);
+        world.run_for(10);
+        world.submit(large, "cpus:4", 1, 5);
+        world.submit(small, "cpus:1", 1, 900);
+        world.run_for(40);
+        assert_eq!(world.starts.get(&5), Some(&40));
+    }
+}
+
+#[test]
 fn nothing_is_held_where_a_service_would_have_to_end() {
     let mut world = World::new(&["cpus:4"; 2]);
     world.demand("c", demand("cpus:1", 1));
@@ -378,7 +425,7 @@ impl World {
             }
             assert!(
                 bounds.get(&key).is_none_or(|it| self.now_ms <= *it),
-                "{entry:?} is late at {}: {holds:#?}",
+                "{entry:?} is late at {}: {holds:?}",
                 self.now_ms
             );
         }
@@ -451,7 +498,7 @@ fn history(seed: u64) -> usize {
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the seeds of a test")]
 fn held_requests_start_in_time_and_no_usable_room_stays_idle() {
-    let seeds = std::env::var("PROFFER_HOLD_SEEDS").unwrap_or_else(|_| "0..6".into());
+    let seeds = std::env::var("PROFFER_HOLD_SEEDS").unwrap_or_else(|_| "0..60".into());
     let (first, end) = seeds.split_once("..").unwrap();
     let one = |seed| {
         std::panic::catch_unwind(|| history(seed)).unwrap_or_else(|_| panic!("seed {seed} has failed"))
