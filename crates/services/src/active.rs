@@ -415,8 +415,11 @@ impl Active {
         self.offers.held_for_tasks().for_each(|offer| self.edge.withhold_ports(offer));
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Call::Kill(task.clone())));
-        let requests = proffer_deployments::requests(&plan, &self.tasks.actual);
+        let mut requests = proffer_deployments::requests(&plan, &self.tasks.actual);
         let has_queues = self.launcher.cluster_version >= proffer_types::level::V0_5;
+        self.jobs.set_needs(
+            requests.needs.drain(..).chain(self.offers.package_needs()).filter(|_| has_queues).collect(),
+        );
         let place = |offers: &[_]| self.launcher.place(offers, &plan, &self.desired, &mut self.tasks, now);
         let ([packages, jobs], placed) =
             (self.offers.share(requests, has_queues, place), self.launcher.placed);

@@ -46,6 +46,18 @@ impl Agents {
             Some(known) if known.problem.is_some() => {
                 Agent { attributes: attributes(&offer.attributes), problem: problem(), ..Agent::clone(known) }
             }
+            Some(known)
+                if known.takes_tasks()
+                    && known.maintenance_ms.is_none()
+                    && offer.unavailability.is_some() =>
+            {
+                Agent {
+                    maintenance_ms: offer
+                        .unavailability
+                        .map(|it| crate::now_ms() + it.begins_in.as_millis() as u64),
+                    ..Agent::clone(known)
+                }
+            }
             Some(known) if known.takes_tasks() => return,
             Some(known) => Agent {
                 contact: Contact::Normal,

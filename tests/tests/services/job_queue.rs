@@ -90,3 +90,19 @@ async fn output_is_readable_after_the_masters_have_forgotten_its_task() {
     assert!(!cli.exits(0, "-q ps -a").await.0.contains("nightly"));
     assert_eq!(cli.exits(0, "job logs nightly").await.0, "done\n");
 }
+
+#[tokio::test]
+async fn a_new_service_takes_room_from_its_own_array_and_no_other_team_gets_it() {
+    let services =
+        Services::start(Options { agents: 1, resources: "cpus:2;mem:1GiB", ..Options::default() }, 1).await;
+    let cli = Cli(&services.cluster);
+    for (team, status) in [("ml", "ACTIVE"), ("ads", "INITIAL")] {
+        create(&cli, &format!("{team}.fill --role {team} --array 9 --cpus 1 --retries 1"), "exec sleep 3600")
+            .await;
+        cli.exits(0, &format!("job run {team}.fill")).await;
+        newest(&cli, &format!("{team}.fill"), status).await;
+    }
+    cli.exits(0, "service run ml/api --role ml --cpus 1 --wait -- sleep 3600").await;
+    let run = newest(&cli, "ml.fill", "ACTIVE").await;
+    assert_eq!(json!([run["running"], run["failed"]]), json!([1, 0]));
+}

@@ -132,6 +132,7 @@ const REFUSED: [&str; 7] = ["name", "ports", "publish", "shm_size", "interactive
 #[command(
     mut_args(|arg| if REFUSED.contains(&arg.get_id().as_str()) { arg.hide(true) } else { arg }),
     mut_arg("role", |arg| arg.hide_default_value(true).help("A role within the first part of the id, as in eng/alice")),
+    mut_arg("revocable", |arg| arg.help("Run only on idle resources of other tasks, and again after each eviction. Needs agents that oversubscribe")),
     mut_arg("array", |arg| arg.value_name("N").value_parser(array)),
     mut_arg("retries", |arg| arg.help("Retry each index, or the whole gang, up to N times after a failure, with a growing delay")),
     mut_arg("network", |arg| arg.value_name("host|bridge|NAME").help("`host`: the node's network; `bridge`: a private address; or a named network [default: host]")),

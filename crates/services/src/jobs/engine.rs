@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use proffer_client::{Acknowledgement, CallError, Offer, TaskView};
-use proffer_cluster::{Cluster, Requests};
-use proffer_jobs::{Jobs, Room, Task, TaskName, Tasks, Want};
+use proffer_cluster::{Cluster, Need, Requests};
+use proffer_jobs::{Displacer, Jobs, Room, Task, TaskName, Tasks, Want};
 use proffer_types::TaskState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -29,6 +29,8 @@ const BATCH_MAX: usize = 10_000;
 const CHANGES_MAX: usize = 500;
 /// How long a job gets no new run after the store has refused one.
 const FULL_MS: u64 = 10_000;
+/// After a takeover, all roles state their queues before one of them may take the room that was held for another.
+const TAKEOVER_MS: u64 = 1_000;
 const CALLS_AT_ONCE: usize = 256;
 
 pub(super) struct Engine {
@@ -46,6 +48,9 @@ pub(super) struct Engine {
     /// When the store last refused a change of these jobs.
     refused: BTreeMap<Arc<str>, u64>,
     requested: Requests,
+    needs: Vec<Need>,
+    displacer: Displacer,
+    launches_from_ms: u64,
     is_upgraded: bool,
     snapshots: watch::Sender<Arc<Snapshot>>,
 }
@@ -60,7 +65,10 @@ impl Engine {
         let (snapshots, receiver) =
             watch::channel(Arc::new(Snapshot { jobs: jobs.clone(), tasks: Tasks::default() }));
         let (tasks, unacknowledged, offers, changes, refused, requested) = Default::default();
+        let roles =
+            BTreeSet::from_iter(jobs.all().filter(|it| !it.active.is_empty()).map(|it| it.role())).len();
         let mut engine = Self {
+            launches_from_ms: if roles > 1 { now_ms() + TAKEOVER_MS } else { 0 },
             term,
             records,
             jobs,
@@ -73,6 +81,8 @@ impl Engine {
             refused,
             requested,
             is_upgraded: false,
+            needs: Vec::new(),
+            displacer: Displacer::default(),
             snapshots,
         };
         for (view, name) in views.iter().filter_map(|it| Some((it, TaskName::parse(it.task.as_str())?))) {
@@ -117,6 +127,7 @@ impl Engine {
                 self.offers.extend(offers);
                 self.is_upgraded = is_upgraded;
             }
+            Message::Needs(needs) => self.needs = needs,
             Message::Change(id, change) => self.changes.push((id, change)),
         }
     }
@@ -143,7 +154,7 @@ impl Engine {
         let mut wants = proffer_jobs::wants(&self.jobs, &self.tasks, &cluster, now_ms());
         let has_answered = !self.offers.is_empty();
         if has_answered {
-            self.answer(&wants, &cluster).await?;
+            self.answer(if now_ms() < self.launches_from_ms { &[] } else { &wants }, &cluster).await?;
             wants = proffer_jobs::wants(&self.jobs, &self.tasks, &cluster, now_ms());
         }
         self.request(&wants, &cluster, has_answered);
@@ -164,6 +175,13 @@ impl Engine {
             false => Room::Ample,
         };
         let mut changed = BTreeSet::from_iter(draft.advance(&self.tasks, now, room));
+        changed.extend(self.displacer.advance(
+            &mut draft,
+            &self.needs,
+            &self.tasks,
+            &self.cluster.borrow().clone(),
+            now,
+        ));
         let mut replies = Vec::new();
         for (id, change) in self.changes.drain(..self.changes.len().min(CHANGES_MAX)) {
             let (new, reply) = change(&draft, now);
@@ -231,7 +249,8 @@ impl Engine {
 
     /// After an Accept the demand is stated again even if it is the same, because the leader subtracts launches.
     fn request(&mut self, wants: &[Want], cluster: &Cluster, has_answered: bool) {
-        let requests = proffer_jobs::requests(wants, cluster);
+        let mut requests = proffer_jobs::requests(wants, cluster);
+        self.displacer.claim(&mut requests);
         if has_answered || requests != self.requested {
             self.requested.clone_from(&requests);
             self.term.report(Outcome::Request(Request::Jobs { requests, has_launched: has_answered }));

@@ -22,7 +22,7 @@ async fn define(store: Store) -> Fallible {
     let web = json!({"id": "/ml/web", "role": "ml", "cmd": "serve", "cpus": 1, "instances": 2, "backoffSeconds": 8, "backoffFactor": 1, "constraints": [["zone", "IS", "zone-2"]]});
     deploy(
         &store,
-        &[web, json!({"id": "/logs", "cmd": "serve", "cpus": 1, "labels": {"PROFFER_PER_AGENT": "true"}})],
+        &[web, json!({"id": "/logs", "backoffFactor": 1, "cmd": "serve", "cpus": 1, "labels": {"PROFFER_PER_AGENT": "true"}})],
     )
     .await?;
     let (records, mut stored) = JobRecords::load(&store, now_ms()).await?;
@@ -102,7 +102,7 @@ fn services_keep_their_room_and_large_jobs_start_in_time() {
     let of = |name: &str| {
         Vec::from_iter(starts.iter().filter(|(task, _)| task.contains(name)).map(|(_, at)| at - starts[0].1))
     };
-    for (service, instances, delay_ms) in [("ml_web", 2, 8_000), ("logs", 4, 5_000)] {
+    for (service, instances, delay_ms) in [("ml_web", 2, 8_000), ("logs", 4, 1_000)] {
         let times = of(service);
         assert!(
             times.len() >= 2 * instances

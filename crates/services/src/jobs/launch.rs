@@ -137,6 +137,8 @@ impl Builder<'_> {
         {
             membership.aliases.push(alias.clone());
             Arc::make_mut(&mut spec).join_network(&membership);
+            // Such names resolve before any member starts.
+            Arc::make_mut(&mut spec).traffic.stable_address = self.lifetime == Lifetime::Job;
         }
         let id = launch.name.to_string();
         let mut env = task_spec::launch_env(

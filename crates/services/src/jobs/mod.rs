@@ -14,7 +14,7 @@ mod tests;
 use std::sync::Arc;
 
 use proffer_client::{AdminClient, EventStream, Offer, TaskView};
-use proffer_cluster::Cluster;
+use proffer_cluster::{Cluster, Need};
 use proffer_jobs::{Entry, Jobs, TaskName, Tasks};
 use tokio::sync::{mpsc, watch};
 
@@ -42,6 +42,7 @@ enum Message {
     /// With whether the cluster's upgrade is finished.
     Offers(Vec<Offer>, bool),
     Change(Arc<str>, Change),
+    Needs(Vec<Need>),
 }
 
 /// Reads and changes jobs during one term. Cheap to clone.
@@ -92,6 +93,7 @@ pub(crate) async fn suspend(store: &Store, now: u64) -> Result<(), crate::store:
 pub(crate) struct Link {
     pub(crate) client: Client,
     cluster: watch::Sender<Cluster>,
+    needs: Vec<Need>,
 }
 
 impl Link {
@@ -105,7 +107,7 @@ impl Link {
         let (engine, snapshots) = engine::Engine::load(term.clone(), clusters, tasks).await?;
         let (messages, inbox) = mpsc::unbounded_channel();
         let client = Client { snapshots, admin: term.admin.clone(), messages };
-        Ok((Self { client, cluster }, engine.run(inbox)))
+        Ok((Self { client, cluster, needs: Vec::new() }, engine.run(inbox)))
     }
 
     /// Takes the status in the stream's last event.
@@ -125,6 +127,13 @@ impl Link {
 
     pub(crate) fn on_disconnected(&self) {
         self.client.send(Message::Synced(false));
+    }
+
+    pub(crate) fn set_needs(&mut self, needs: Vec<Need>) {
+        if needs != self.needs {
+            self.needs.clone_from(&needs);
+            self.client.send(Message::Needs(needs));
+        }
     }
 
     pub(crate) fn offer(&self, cluster: &Cluster, offers: Vec<Offer>, is_upgraded: bool) {

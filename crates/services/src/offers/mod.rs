@@ -12,7 +12,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use proffer_client::Offer;
-use proffer_cluster::Requests;
+use proffer_cluster::{Need, Requests, tag};
 use proffer_types::demand::Purpose as Queued;
 use tokio::sync::mpsc;
 
@@ -64,6 +64,19 @@ impl Offers {
                 self.has_launched |= has_launched;
             }
         }
+    }
+
+    /// What the packages lack room for.
+    pub(crate) fn package_needs(&self) -> impl Iterator<Item = Need> {
+        self.packages.roles.iter().filter_map(|(role, shapes)| {
+            let shape = shapes.as_ref()?.first()?.clone();
+            Some(Need {
+                role: role.clone(),
+                tag: tag((role, &shape.resources, shape.agent)),
+                shape,
+                is_at_limit: false,
+            })
+        })
     }
 
     /// The held offers for services and jobs. Packages choose their ports before they get an offer.

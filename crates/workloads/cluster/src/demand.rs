@@ -16,6 +16,17 @@ pub struct Requests {
     pub queues: BTreeMap<Role, Vec<QueueEntry>>,
     /// The roles in which declined offers may have become useful.
     pub revive: BTreeSet<Role>,
+    pub needs: Vec<Need>,
+}
+
+/// Instances of a service or a package that wait for room, which their role's jobs may have.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Need {
+    pub role: Role,
+    pub tag: u64,
+    pub shape: Shape,
+    /// Whether the role's limit keeps them from room that is free.
+    pub is_at_limit: bool,
 }
 
 /// The shapes of one role for which services may have room held. The rest of its queue is for jobs.

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub use agent::{Agent, AgentState};
-pub use demand::{Requests, tag};
+pub use demand::{Need, Requests, tag};
 pub use fit::{Fit, Short};
 pub use proffer_types::AgentId;
 pub use requirement::Requirement;

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use proffer_cluster::{Fit, Requests, Usable, quantities};
+use proffer_cluster::{Fit, Need, Requests, Usable, quantities, tag};
 use proffer_marathon::Spec;
+use proffer_marathon::status::Cause;
 use proffer_types::demand::{Purpose, Shape};
 
 use crate::reserve::room;
@@ -33,20 +34,36 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
     let mut shapes = |role: &str| Some(all(by_role.remove(role)?)?.concat());
     let roles = plan.roles.iter().map(|role| (role.clone(), shapes(role.as_str()))).collect();
     let mut requests = Requests { roles, revive: plan.revive.clone(), ..Requests::default() };
+    let is_lost = |want: &Want| want.only.is_some() || plan.replacing.contains(want.service.id());
+    // An update gives its additional room back, so it need not wait for its role's turn either.
     let purpose = |want: &Want| {
-        if want.only.is_some() || plan.replacing.contains(want.service.id()) {
+        if is_lost(want) || want.placed.len() < want.others.len() {
             Purpose::Replacement
         } else {
             Purpose::Service
         }
     };
-    let mut wants = Vec::from_iter(plan.wants.iter().chain(&plan.delayed));
-    wants.sort_by_key(|want| purpose(want));
+    let mut wants = Vec::from_iter(
+        plan.wants.iter().map(|it| (it, true)).chain(plan.delayed.iter().map(|it| (it, false))),
+    );
+    wants.sort_by_key(|(want, _)| purpose(want));
     let most = (PAIRS_MAX / actual.cluster.agents.len().max(1)).clamp(1, HELD_MAX);
-    for want in wants {
+    for (want, is_due) in wants {
         let role = want.own_role().and_then(|role| proffer_types::Role::new(role).ok());
         if let Some(role) = role.filter(|role| requests.queues.get(role).map_or(0, Vec::len) < most) {
-            requests.hold(&role, want.service.id().as_str(), purpose(want), room_to_hold(want, actual));
+            let (id, mut shapes) = (want.service.id(), room_to_hold(want, actual));
+            let is_at_limit =
+                actual.obstacles.get(id).is_some_and(|it| matches!(it.cause, Cause::Limit | Cause::Headroom));
+            requests.needs.extend(shapes.first().filter(|_| is_due).map(|shape| Need {
+                role: role.clone(),
+                tag: tag(id.as_str()),
+                shape: shape.clone(),
+                is_at_limit,
+            }));
+            if !is_lost(want) && purpose(want) == Purpose::Replacement {
+                shapes.iter_mut().for_each(|shape| shape.count = 1);
+            }
+            requests.hold(&role, id.as_str(), purpose(want), shapes);
         }
     }
     requests

@@ -1,19 +1,24 @@
 //! The agents that an attempt stays away from although it would fit: for earlier failures, or for announced maintenance.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use proffer_cluster::{AgentId, Cluster};
-use proffer_types::Role;
+use proffer_cluster::{AgentId, Cluster, Scalars, add, quantities};
+use proffer_types::{Quantities, Role};
 
-use crate::{Definition, Run};
+use crate::{Definition, Jobs, Run, Tasks};
 
 /// Failures in a row after which an agent is avoided.
 const STREAK: u32 = 5;
 /// It is avoided for as long as it has been failing, within these bounds.
 const PAUSE_MIN_MS: u64 = 60_000;
 const PAUSE_MAX_MS: u64 = 3_600_000;
+/// The list of agents may be this much older than that of tasks.
+const LISTING_MS: u64 = 10_000;
+/// How long the agents of a gang that has failed are kept for its next attempt.
+const RESTART_MS: u64 = 15_000;
 const STREAKS_MAX: usize = 100_000;
 /// How long a task without a time limit is assumed to run.
 const UNLIMITED_MS: u64 = 3_600_000;
@@ -27,6 +32,7 @@ pub(crate) enum Why {
     Maintenance,
     Retry,
     Failing,
+    Gang,
 }
 
 impl Why {
@@ -34,6 +40,7 @@ impl Why {
         match self {
             Self::Maintenance => "its maintenance could begin before the task ends",
             Self::Retry => "the task has failed there",
+            Self::Gang => "a gang is about to restart there",
             Self::Failing => "tasks keep failing there",
         }
     }
@@ -45,6 +52,21 @@ type Scope = (Role, Option<Arc<str>>);
 /// The failures on each agent since its last success. Not stored.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Failures(OrdMap<(Scope, AgentId), Streak>);
+
+/// What tasks have just freed on each agent, and since when. Not stored.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Freed(OrdMap<AgentId, (u64, Quantities)>);
+
+impl Freed {
+    pub(crate) fn record(&mut self, agent: AgentId, amounts: Scalars, now: u64) {
+        let (since_ms, sum) = self
+            .0
+            .remove(&agent)
+            .filter(|(since_ms, _)| now < since_ms + LISTING_MS / 2)
+            .unwrap_or_else(|| (now, Quantities::default()));
+        self.0.insert(agent, (since_ms, sum.saturating_add(&quantities(amounts))));
+    }
+}
 
 #[derive(Clone, Copy, Debug)]
 struct Streak {
@@ -85,16 +107,42 @@ impl Failures {
 /// Decides once for all runs of a kind.
 pub(crate) struct Chooser<'a> {
     cluster: &'a Cluster,
-    failures: &'a Failures,
+    jobs: &'a Jobs,
+    tasks: &'a Tasks,
     now: u64,
+    /// What jobs hold on each agent.
+    held: OnceCell<BTreeMap<AgentId, Quantities>>,
+    restarting: Vec<&'a Run>,
     maintenance: Vec<(u64, AgentId)>,
     known: BTreeMap<(u64, bool, FailedOn, Vec<AgentId>), Arc<Avoided>>,
 }
 
 impl<'a> Chooser<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, failures: &'a Failures, now: u64) -> Self {
+    pub(crate) fn new(cluster: &'a Cluster, jobs: &'a Jobs, tasks: &'a Tasks, now: u64) -> Self {
         let maintenance = cluster.agents().filter_map(|it| Some((it.maintenance_ms?, it.id))).collect();
-        Self { cluster, failures, now, maintenance, known: BTreeMap::new() }
+        let restarts = |run: &&Run| {
+            run.layout.is_gang()
+                && run.failure.is_none()
+                && run.policy().retries.is_some()
+                && (run.verdict.is_some() || now < run.retry(0).due_ms)
+                && run
+                    .last_failure
+                    .as_ref()
+                    .and_then(|it| it.ended_ms)
+                    .is_some_and(|at| now < at + RESTART_MS)
+        };
+        let restarting =
+            jobs.all().flat_map(|entry| &entry.active).map(Arc::as_ref).filter(restarts).collect();
+        Self {
+            cluster,
+            jobs,
+            tasks,
+            held: OnceCell::new(),
+            restarting,
+            now,
+            maintenance,
+            known: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn avoided(
@@ -105,7 +153,7 @@ impl<'a> Chooser<'a> {
     ) -> Arc<Avoided> {
         let scopes = [Some(Arc::clone(&run.job)), None].map(|job| (definition.role.clone(), job));
         let failing =
-            Vec::from_iter(scopes.into_iter().flat_map(|scope| self.failures.agents(scope, self.now)));
+            Vec::from_iter(scopes.into_iter().flat_map(|scope| self.tasks.failures.agents(scope, self.now)));
         // A scheduled run would miss its starting deadline, and may well end long before its limit.
         let can_wait = run.start_by_ms.is_none() && definition.time_limit_ms().is_some();
         let chosen = self.known.entry((definition.kind(), can_wait, failed_on, failing)).or_insert_with_key(
@@ -124,7 +172,12 @@ impl<'a> Chooser<'a> {
                     let more =
                         Avoided::from_iter(agents.into_iter().map(|id| (id, why)).chain(avoided.clone()));
                     if (can_wait && why == Why::Maintenance)
-                        || fits_elsewhere(definition, &more, self.cluster)
+                        || fits_elsewhere(
+                            definition,
+                            &more,
+                            self.cluster,
+                            self.held.get_or_init(|| held(self.jobs, self.tasks, self.now)),
+                        )
                     {
                         avoided = more;
                     }
@@ -134,16 +187,50 @@ impl<'a> Chooser<'a> {
         );
         Arc::clone(chosen)
     }
+
+    /// Adds the agents of the role's gangs that are about to restart, unless their priority is lower.
+    pub(crate) fn spare_gangs(&self, avoided: &mut Arc<Avoided>, role: &Role, priority: i64) {
+        let is_ahead = |run: &&&Run| {
+            run.definition
+                .as_ref()
+                .is_some_and(|it| it.role == *role && i64::from(it.policy().priority) >= priority)
+        };
+        for run in self.restarting.iter().filter(is_ahead) {
+            let attempt = run.last_failure.as_ref().map(|it| it.attempt);
+            let ended = run.failures.iter().chain(&run.successes).filter(|it| Some(it.attempt) == attempt);
+            Arc::make_mut(avoided).extend(ended.map(|it| (AgentId(it.agent), Why::Gang)));
+        }
+    }
 }
 
-/// Whether the other agents would have room if they were empty.
-fn fits_elsewhere(definition: &Definition, avoided: &Avoided, cluster: &Cluster) -> bool {
+fn held(jobs: &Jobs, tasks: &Tasks, now: u64) -> BTreeMap<AgentId, Quantities> {
+    let recent = tasks.freed.0.iter().filter(|(_, (since_ms, _))| now < since_ms + LISTING_MS);
+    let mut held = BTreeMap::from_iter(recent.map(|(agent, (_, amounts))| (*agent, amounts.clone())));
+    for run in jobs.all().flat_map(|entry| &entry.active) {
+        let each = quantities(run.amounts());
+        for (_, task) in tasks.of(&run.job, &run.id) {
+            let sum = held.entry(task.agent).or_default();
+            *sum = sum.saturating_add(&each);
+        }
+    }
+    held
+}
+
+/// Whether the other agents will have room once their jobs have ended.
+fn fits_elsewhere(
+    definition: &Definition,
+    avoided: &Avoided,
+    cluster: &Cluster,
+    held: &BTreeMap<AgentId, Quantities>,
+) -> bool {
     let Some(fit) = definition.fit() else { return false };
     let mut others =
         cluster.agents().filter(|it| !avoided.contains_key(&it.id) && fit.lacks(it, &it.total).is_empty());
     let mut room = 0;
     others.any(|agent| {
-        room += fit.room(&agent.total);
+        let mut free = agent.free.clone();
+        add(&mut free, Role::star(), &held.get(&agent.id).cloned().unwrap_or_default());
+        room += fit.room(&free).min(fit.room(&agent.total));
         room >= definition.policy().layout.together().into()
     })
 }

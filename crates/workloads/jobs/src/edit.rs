@@ -240,7 +240,7 @@ impl Entry {
             }
             Some(run) => return Ok(run),
         };
-        Err(Refusal::Conflict(format!("there are no failed indexes to run again: {why}")))
+        Err(Refusal::Conflict(format!("cannot run only the failed indexes: {why}")))
     }
 
     /// Whether a teardown has paused it, and no user has paused or resumed it since.

@@ -99,10 +99,15 @@ impl Report<'_> {
                 None => says(
                     "offers",
                     format!(
-                        "{count} for an offer. Free room may be held for work that comes first; a time limit lets short tasks use it"
+                        "{count} for an offer. The free room may be held for larger work. It is then lent to tasks whose time limit ends in time"
                     ),
                 ),
             };
+            if waiting.cause == "no_room"
+                && self.jobs.all().any(|it| it.team() != entry.team() && !it.active.is_empty())
+            {
+                waiting.message += ". Room that becomes free goes to the role with the smallest share";
+            }
             for (agent, why) in want.avoided.iter().take(3) {
                 waiting.message +=
                     &format!(". It avoids {}, because {}", self.cluster.host(*agent), why.text());

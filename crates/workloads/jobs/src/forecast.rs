@@ -71,6 +71,9 @@ impl Report<'_> {
         for (want, row) in rows.iter_mut().take((PAIRS_MAX / self.cluster.agents.len().max(1)).min(RUNS_MAX))
         {
             row.missing = self.missing(want);
+            if crate::fit_warning(&want.definition, self.cluster).is_some() {
+                row.missing.push("never fits".into());
+            }
             let start = self.reserve(want, &mut changes);
             row.expected_start_at = start.filter(|time| *time > self.now).map(rfc3339);
         }

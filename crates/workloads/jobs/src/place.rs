@@ -38,11 +38,13 @@ pub struct Launch {
     pub alias: Option<String>,
 }
 
-/// The tasks to kill: those of runs that are ending, and those of no run.
+/// The tasks to kill: those of runs that are ending, displaced ones, and those of no run.
 pub fn kills(jobs: &Jobs, tasks: &Tasks) -> Vec<TaskName> {
     let alive = tasks.by_name.iter().filter(|(_, task)| !task.has_ended() && !task.is_killed);
-    let is_unwanted =
-        |name: &&TaskName| jobs.run_of(name).is_none_or(|run| run.is_ending() || !run.awaits(name));
+    let is_unwanted = |name: &&TaskName| {
+        jobs.run_of(name)
+            .is_none_or(|run| run.is_ending() || !run.awaits(name) || run.displaced.contains(&name.index))
+    };
     alive.map(|(name, _)| name).filter(is_unwanted).cloned().collect()
 }
 

@@ -86,7 +86,7 @@ pub fn wants(jobs: &Jobs, tasks: &Tasks, cluster: &Cluster, now: u64) -> Vec<Wan
     let pools = cluster.agents().flat_map(|agent| agent.total.values()).map(|it| it.scalar_array());
     let total = pools
         .fold([0; 4], |sum: Scalars, more| [0, 1, 2, 3].map(|kind| sum[kind].saturating_add(more[kind])));
-    let (mut wants, mut chooser) = (Vec::new(), Chooser::new(cluster, &tasks.failures, now));
+    let (mut wants, mut chooser) = (Vec::new(), Chooser::new(cluster, jobs, tasks, now));
     for entry in active {
         let mut service = None;
         for run in &entry.active {
@@ -117,12 +117,14 @@ pub fn wants(jobs: &Jobs, tasks: &Tasks, cluster: &Cluster, now: u64) -> Vec<Wan
                 }
             }
             wants.extend(groups.into_iter().map(|(failed_on, indexes)| {
-                let avoided = chooser.avoided(run, definition, failed_on);
+                let mut avoided = chooser.avoided(run, definition, failed_on);
+                let tag = tag((definition.kind(), &avoided));
+                chooser.spare_gangs(&mut avoided, &definition.role, priority + age as i64);
                 Want {
                     run: Arc::clone(run),
                     definition: Arc::clone(definition),
                     indexes,
-                    tag: tag((definition.kind(), &avoided)),
+                    tag,
                     avoided,
                     turn,
                     priority,

@@ -1,6 +1,6 @@
 //! A run, and what the end of an attempt means for it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use proffer_types::{Reason, TaskState};
@@ -11,7 +11,7 @@ use crate::indexes::Indexes;
 use crate::{Definition, Layout, Policy, Task, TaskName, limits};
 
 const FIRST_DELAY_MS: u64 = 1_000;
-/// How long a retry waits for another agent. The others may be full of services.
+/// How long a retry waits for another agent. The jobs on the others may never end.
 const AVOID_MS: u64 = 3_600_000;
 
 /// One execution of a job. Stored.
@@ -44,6 +44,9 @@ pub struct Run {
     /// Whether a user has stopped it. It then does not wait for unreachable tasks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_stopped: bool,
+    /// The indexes whose present attempts are being killed for a service.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) displaced: BTreeSet<u32>,
     /// Variables in addition to the job's.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub env: BTreeMap<String, String>,
@@ -189,7 +192,11 @@ impl Run {
 
     /// Records the end of a task that the run awaits.
     pub(crate) fn record(&mut self, name: &TaskName, task: &Task, now: u64) {
-        let (outcome, attempt) = (Outcome::of(task), Attempt::new(name, task));
+        let (mut outcome, mut attempt) = (Outcome::of(task), Attempt::new(name, task));
+        if self.displaced.remove(&name.index) && outcome == Outcome::Failure {
+            (outcome, attempt.message) =
+                (Outcome::Displaced, "its room was needed by a service of its role".into());
+        }
         // The peers of a preempted member often fail before it has saved its state and ended.
         self.verdict.take_if(|verdict| (*verdict, outcome) == (Outcome::Failure, Outcome::Displaced));
         if outcome != Outcome::Success && self.verdict.is_none() {

@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use proffer_types::{AgentId, Reason, Source, Status, TaskState};
 
 use crate::Jobs;
-use crate::avoid::Failures;
+use crate::avoid::{Failures, Freed};
 
 /// Added to a time limit before a task on an unreachable agent counts as ended, for the differences between clocks.
 const LIMIT_MARGIN_MS: u64 = 10_000;
@@ -66,6 +66,7 @@ impl Task {
 pub struct Tasks {
     pub by_name: OrdMap<TaskName, Arc<Task>>,
     pub(crate) failures: Failures,
+    pub(crate) freed: Freed,
 }
 
 impl Tasks {
@@ -134,6 +135,7 @@ impl Tasks {
         for name in Vec::from_iter(self.by_name.iter().filter(is_settled).map(|(name, _)| name.clone())) {
             let Some((task, entry)) = self.by_name.remove(&name).zip(stored.get(&name.job)) else { continue };
             let Status { state, source, wall_ms, .. } = task.status;
+            self.freed.record(task.agent, entry.record.definition.fit().unwrap_or_default().wanted, wall_ms);
             if matches!(state, TaskState::Finished | TaskState::Failed) && source != Source::Master {
                 self.failures.record(
                     entry.role(),

@@ -93,3 +93,32 @@ fn parents_stay_in_step_after_one_has_failed() {
         }
     }
 }
+
+#[test]
+fn a_service_displaces_only_retried_tasks_of_its_role_and_only_if_that_helps() {
+    for (role, size, labels, starts) in [
+        ("jobs", "cpus:1", "RETRIES=0", 3),
+        ("jobs", "cpus:1", "", 2),
+        ("jobs", "cpus:2", "RETRIES=0", 2),
+        ("eng", "cpus:1", "RETRIES=0", 2),
+    ] {
+        let (mut world, mut displacer) = (World::new(2), crate::Displacer::default());
+        world.submit("a", "50", &format!("ARRAY=2 {labels}"));
+        let shape = proffer_types::demand::Shape::new(proffer_types::Resources::parse(size).unwrap(), 1);
+        let needs =
+            [proffer_cluster::Need { role: Role::new(role).unwrap(), tag: 1, shape, is_at_limit: false }];
+        for _ in 0..80 {
+            world.run_for(1);
+            let mut draft = world.jobs.clone();
+            for id in displacer.advance(&mut draft, &needs, &world.tasks, &world.cluster(), world.now) {
+                world.write(&id, draft.get(&id).cloned());
+                world.fail_over();
+            }
+        }
+        assert_eq!(
+            (world.started.len(), world.runs("a").runs[0].status),
+            (starts, Status::Success),
+            "{role} {size} {labels}"
+        );
+    }
+}

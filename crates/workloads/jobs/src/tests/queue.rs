@@ -105,3 +105,24 @@ fn a_long_job_avoids_announced_maintenance() {
     assert_eq!(world.order(), "s");
     assert!(world.report("l", |report, entry| report.explain(entry)).runs[0].message.contains("maintenance"));
 }
+
+#[test]
+fn a_retry_does_not_wait_for_an_agent_that_services_fill() {
+    let mut world = World::new(2);
+    world.submit("a", "0 1", "RETRIES=1");
+    world.settle();
+    let mut cluster = world.cluster();
+    for avoided in [1, 0] {
+        assert_eq!(wants(&world.jobs, &world.tasks, &cluster, world.now + 1_000)[0].avoided.len(), avoided);
+        cluster.set_agent(Agent { free: Default::default(), ..cluster.agents().last().unwrap().clone() });
+    }
+}
+
+#[test]
+fn a_gang_keeps_its_agents_until_its_retry() {
+    let mut world = World::new(2);
+    world.submit("g", "3 1", "GANG=2 RETRIES=1");
+    world.submit("l", "900", "ARRAY=2");
+    world.run_for(10);
+    assert_eq!(world.order(), "ggggll");
+}

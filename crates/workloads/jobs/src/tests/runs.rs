@@ -113,8 +113,8 @@ fn gangs_start_and_retry_as_a_whole() {
     );
     world.end(&world.alive()[1], TaskState::Killed);
     world.run_for(30);
-    assert_eq!(world.starts(), [0, 0, 0, 2, 2, 2, 12, 12, 12]);
-    let retry = &world.started[6..];
+    assert_eq!(world.starts(), [0, 0, 0, 3, 3, 3, 13, 13, 13]);
+    let retry = &world.started[3..6];
     let values = |name| Vec::from_iter(retry.iter().map(|it| it.env[name].as_str()));
     assert_eq!((values("RANK"), values("PROFFER_ATTEMPT")), (vec!["0", "1", "2"], vec!["2"; 3]));
     assert_eq!(BTreeSet::from_iter(values("MASTER_PORT")).len(), 1);
