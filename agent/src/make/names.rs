@@ -137,6 +137,18 @@ impl Names {
             Network::Bridge => self.hosts(Network::Host, ""),
             network => self.hosts(network, &asked.hostname),
         });
+        // A server looks its own name up as it starts, before DNS has it.
+        let own = order
+            .spec
+            .membership
+            .as_ref()
+            .filter(|it| order.spec.traffic.stable_address && !it.aliases.is_empty());
+        let hosts = match own.zip(crate::networks::assigned(order)) {
+            Some((own, address)) => {
+                Some(format!("{address} {}\n{}", own.aliases.join(" "), self.hosts(Network::Host, "")))
+            }
+            None => hosts,
+        };
         let resolver = (asked.network == Network::Bridge || order.spec.options.network.is_some())
             .then(|| self.resolver_of(order));
         [(HOSTS, hosts), (RESOLVER, resolver)]
