@@ -47,6 +47,8 @@ impl Timeline {
 /// Room for some instances. Less is better.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Slot {
+    /// Whether it waits for a task like its own. That room returns to the role anyway, whose share would then never grow.
+    is_own: bool,
     time_ms: u64,
     /// A hold that moved for no gain would wait for ever new tasks.
     is_new: bool,
@@ -262,12 +264,27 @@ impl Planner<'_, '_> {
         };
         let (shortage, packing) =
             (one.amounts().map(lack).max().unwrap_or(0), self.allocator.packing_key(at));
+        let role = &self.allocator.client(self.hold.client).role;
+        let is_own = !self.wants.is_gang
+            && self.wants.unmet > 1
+            && self.wants.purpose == Purpose::Batch
+            && (self.occupants)(self.allocator.agent(at).id)
+                .iter()
+                .any(|it| it.role == role && size(it.resources) == one);
         let (mut slots, mut found) = (Vec::new(), 0);
         for (time_ms, free) in timeline.steps(self.allocator.now_ms) {
             let fitting = shape.fits(&free).min(most);
             for (is_new, upto) in [(false, fitting.min(held)), (true, fitting)] {
                 if upto > found {
-                    slots.push(Slot { time_ms, is_new, shortage, packing, at, count: upto - found });
+                    slots.push(Slot {
+                        is_own: is_own && is_new && time_ms > self.allocator.now_ms,
+                        time_ms,
+                        is_new,
+                        shortage,
+                        packing,
+                        at,
+                        count: upto - found,
+                    });
                     found = upto;
                 }
             }

@@ -288,6 +288,20 @@ fn a_team_with_the_same_share_does_not_overtake_a_large_request() {
 }
 
 #[test]
+fn large_tasks_with_short_limits_reach_their_weighted_share() {
+    let mut world = World::new(&["cpus:4"; 2]);
+    world.tell(Event::WeightSet { role: role("a"), weight_milli: 10_000 });
+    world.submit("a", "cpus:3", 1, 7).time_limit_ms = Some(8_000);
+    world.settle();
+    world.submit("b", "cpus:1", 1, 900);
+    world.stagger("b", true);
+    world.submit("b", "cpus:1", 100, 40).time_limit_ms = Some(40_000);
+    world.submit("a", "cpus:3", 100, 7).time_limit_ms = Some(8_000);
+    world.run_for(100);
+    assert_eq!(world.cpus("a"), 6);
+}
+
+#[test]
 fn nothing_is_held_where_a_service_would_have_to_end() {
     let mut world = World::new(&["cpus:4"; 2]);
     world.demand("c", demand("cpus:1", 1));
