@@ -412,6 +412,15 @@ impl Active {
             self.agents.refresh.notify_one();
         }
         self.edge.after_plan(&self.desired, &self.tasks.actual, &mut plan, &mut self.offers.held, now);
+        // The jobs then decline it.
+        for offer in self
+            .offers
+            .queued
+            .iter_mut()
+            .filter(|it| !plan.wants.is_empty() && self.agents.has_just_arrived(it.agent))
+        {
+            offer.resources = Default::default();
+        }
         self.offers.held_for_tasks().for_each(|offer| self.edge.withhold_ports(offer));
         self.edge.calls.drain(..).for_each(|call| drop(self.edge_calls.send(call)));
         plan.kill.iter().for_each(|task| self.offers.send(Call::Kill(task.clone())));

@@ -1,6 +1,6 @@
 //! Keeps the planner's picture of the agents, their reservations and their volumes current.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,23 +19,33 @@ const PERIOD: Duration = Duration::from_secs(2);
 /// The shortest time between two lists.
 const PAUSE: Duration = Duration::from_millis(50);
 
+/// The time that services have to ask for an agent that has joined or returned.
+const HEAD_START: Duration = Duration::from_secs(1);
+
 #[derive(Debug, Default)]
 pub(crate) struct Agents {
     /// Asks for a new list at once.
     pub(crate) refresh: Arc<Notify>,
     /// Agents first seen in an offer, which a list that is being read may lack.
     recent: BTreeSet<AgentId>,
+    /// When they were first offered, or offered again.
+    arrivals: BTreeMap<AgentId, Instant>,
 }
 
 impl Agents {
     /// Takes a complete list. Returns whether anything has changed.
     pub(crate) fn replace(&mut self, actual: &mut Actual, mut cluster: Cluster) -> bool {
+        self.arrivals.retain(|_, at| at.elapsed() < HEAD_START);
         for agent in std::mem::take(&mut self.recent).into_iter().filter_map(|id| actual.agent(id)) {
             if cluster.agent(agent.id).is_none() {
                 cluster.set_agent(agent.clone());
             }
         }
         actual.observe(cluster)
+    }
+
+    pub(crate) fn has_just_arrived(&self, agent: AgentId) -> bool {
+        self.arrivals.get(&agent).is_some_and(|at| at.elapsed() < HEAD_START)
     }
 
     /// An offer proves that its agent takes tasks, whatever the last list said.
@@ -79,6 +89,7 @@ impl Agents {
         };
         actual.set_agent(agent);
         self.recent.insert(id);
+        self.arrivals.insert(id, Instant::now());
         self.refresh.notify_one();
     }
 }

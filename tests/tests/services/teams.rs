@@ -533,3 +533,31 @@ async fn modifiers_add_and_withhold_permissions(teams: &Teams) {
         );
     }
 }
+
+#[tokio::test]
+async fn packages_and_growing_services_take_room_from_their_own_batch_work() {
+    if !is_root("packages_and_growing_services_take_room_from_their_own_batch_work") {
+        return;
+    }
+    let teams = Teams::start().await;
+    let db = |cpus| {
+        format!(
+            "proffer service run eng/db --cpus {cpus} --mem 32MiB --persistent data=8MiB --wait -- sleep 3600"
+        )
+    };
+    teams.ok("eng", &db(0.1)).await;
+    teams.ok("eng", "proffer job create eng.fill --array 99 --cpus 0.2 --mem 32MiB --retries 1 -- sleep 3600; proffer job run eng.fill").await;
+    let runs = async |count: u32| {
+        until("the array", LIMIT, async || {
+            (teams.list("job runs eng.fill", "runs").await[0]["running"] == count).then_some(())
+        })
+        .await
+    };
+    runs(7).await;
+    teams.ok("eng", "proffer package install ./toy --set cpus=0.2 --yes").await;
+    teams.ok("admin", "proffer role set eng --limit cpus:9").await;
+    runs(8).await;
+    teams.ok("eng", &db(0.4)).await;
+    runs(7).await;
+    teams.dev.interrupt().await;
+}

@@ -27,7 +27,11 @@ struct Facts {
     /// The generated values in each volume.
     origins: BTreeMap<String, Provenance>,
     quotas: Quotas,
+    /// What the role's jobs hold on each agent. A package comes before them.
+    batch: Batch,
 }
+
+type Batch = BTreeMap<proffer_types::AgentId, proffer_types::Quantities>;
 
 /// What a change has to pass before it is stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -226,12 +230,20 @@ async fn facts(call: &Call, role: &str) -> Result<Facts, Fault> {
     let origins = packages.origins(role, |role| call.access.changes(role));
     let origins = origins.await.map_err(|error| Fault::new(503, error))?;
     let roles = packages.roles().await.map_err(|error| Fault::new(503, error))?;
-    Ok(Facts { origins, quotas: Quotas::new(role, roles) })
+    let (jobs, own) = (call.services.jobs.snapshot(), proffer_types::Role::new(role).unwrap_or_default());
+    // A replacement stops its pod first, which must not then wait for long jobs.
+    let may_wait = !call.incoming.request.path.ends_with("/replace");
+    Ok(Facts {
+        origins,
+        batch: jobs.tasks.held(&jobs.jobs, |role| may_wait && role.is_within(&own)),
+        quotas: Quotas::new(role, roles),
+    })
 }
 
 /// The preview of a change that needs room, with the limits and guarantees of its role.
 fn room(
     quotas: &Quotas,
+    batch: &Batch,
     new: &Installation,
     before: Option<&Installation>,
     actual: &Actual,
@@ -242,12 +254,18 @@ fn room(
     let (preview, more) = (new.preview(before, actual, now), new.unreserved(actual, now).without(released));
     // Pods that waited before must not block the change that helps them.
     let grows = before.is_none_or(|before| !before.unreserved(actual, now).contains(&more));
-    if let Some(why) = quotas.exceeded(&more).filter(|_| grows) {
+    let beyond_batch = batch.values().fold(more.clone(), |rest, held| rest.without(held));
+    if let Some(why) = quotas.exceeded(&more).filter(|_| grows && quotas.exceeded(&beyond_batch).is_some()) {
         return Preview { fits: false, missing: vec![why], ..preview };
     }
-    if !preview.fits && quotas.guarantee(&more) && new.preview(before, &actual.reclaimed(), now).fits {
-        let warning =
-            format!("{} starts once tasks that borrow its role's guarantee have been preempted", new.name);
+    let ways = [
+        (quotas.guarantee(&more), None, "tasks that borrow its role's guarantee have been preempted"),
+        (!batch.is_empty(), Some(batch), "its role's jobs have made room"),
+    ];
+    if let Some((.., when)) = ways.into_iter().find(|(applies, only, _)| {
+        !preview.fits && *applies && new.preview(before, &actual.reclaimed(*only), now).fits
+    }) {
+        let warning = format!("{} starts once {when}", new.name);
         return Preview {
             fits: true,
             preempts: true,
@@ -263,7 +281,7 @@ async fn commit(
     call: &Call,
     status: u16,
     checks: Checks,
-    Facts { origins, quotas }: Facts,
+    Facts { origins, quotas, batch }: Facts,
     make: impl FnOnce(&Snapshot, u64) -> Result<Installation, Fault> + Send + 'static,
 ) -> Reply {
     let (access, dry_run) = (call.access.clone(), call.flag("dry_run", false)?);
@@ -288,7 +306,7 @@ async fn commit(
             warnings.push(format!("its full name is {}, because {} is in use", new.name, new.short_name()));
         }
         let mut preview = match (needs_room, dry_run) {
-            (true, _) => room(&quotas, &new, before, &snapshot.actual, now),
+            (true, _) => room(&quotas, &batch, &new, before, &snapshot.actual, now),
             (_, true) => new.preview(before, &snapshot.actual, now),
             _ => Preview::default(),
         };

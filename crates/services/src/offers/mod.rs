@@ -12,7 +12,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use proffer_client::Offer;
-use proffer_cluster::{Need, Requests, tag};
+use proffer_cluster::{Need, Requests};
 use proffer_types::demand::Purpose as Queued;
 use tokio::sync::mpsc;
 
@@ -68,15 +68,7 @@ impl Offers {
 
     /// What the packages lack room for.
     pub(crate) fn package_needs(&self) -> impl Iterator<Item = Need> {
-        self.packages.roles.iter().filter_map(|(role, shapes)| {
-            let shape = shapes.as_ref()?.first()?.clone();
-            Some(Need {
-                role: role.clone(),
-                tag: tag((role, &shape.resources, shape.agent)),
-                shape,
-                is_at_limit: false,
-            })
-        })
+        self.packages.needs.iter().cloned()
     }
 
     /// The held offers for services and jobs. Packages choose their ports before they get an offer.
@@ -104,7 +96,7 @@ impl Offers {
                 &role,
                 "packages",
                 Queued::Service,
-                self.packages.roles.get(&role).cloned().flatten().unwrap_or_default(),
+                self.package_needs().filter(|it| it.role == role).map(|it| it.shape).collect(),
             );
         }
         for (role, queue) in &self.jobs.queues {

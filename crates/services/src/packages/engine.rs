@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+
 use proffer_client::orders::{DestroyVolumeRequest, GrowVolumeRequest};
-use proffer_client::{Acknowledgement, Handle, Offer, TaskView};
-use proffer_cluster::Requests;
+use proffer_client::{Acknowledgement, Handle, Offer, Shape, TaskView};
+use proffer_cluster::{Need, Requests, tag};
 use proffer_packages::plan::{
     Actions, Hook, HookId, Installation, Operation, Step, Survey, TaskName, TaskState, holder,
 };
@@ -227,8 +228,27 @@ impl Engine {
         let (wake_ms, mut steps) = (all.iter().filter_map(|actions| actions.wake_ms).min(), Vec::new());
         let mut requests = Requests::default();
         for (installation, actions) in self.state.installations.values().zip(&all) {
+            let role = Role::new(&installation.role)?;
             if !actions.lacking.is_empty() {
-                requests.add(&Role::new(&installation.role)?, Some(&actions.lacking));
+                requests.add(&role, Some(&actions.lacking));
+            }
+            // A reservation that fits and is not offered waits for its role's limit.
+            let reserving = actions.steps.iter().filter_map(|step| match &step.operation {
+                Operation::Reserve { amount, .. } if !amount.only_scalars().is_empty() => Some((
+                    Shape { agent: Some(step.agent), ..Shape::new(amount.only_scalars().into(), 1) },
+                    true,
+                )),
+                _ => None,
+            });
+            for (at, (shape, is_at_limit)) in
+                actions.lacking.iter().map(|it| (it.clone(), false)).chain(reserving).enumerate()
+            {
+                requests.needs.push(Need {
+                    role: role.clone(),
+                    tag: tag((&installation.name, at, shape.agent)),
+                    shape,
+                    is_at_limit,
+                });
             }
         }
         for mut actions in all {

@@ -83,7 +83,7 @@ impl Requests {
 
     /// Takes the roles of a later request, and keeps the revives that are still due.
     pub fn update(&mut self, later: Self) {
-        (self.roles, self.queues) = (later.roles, later.queues);
+        (self.roles, self.queues, self.needs) = (later.roles, later.queues, later.needs);
         self.revive.extend(later.revive);
     }
 

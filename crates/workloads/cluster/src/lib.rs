@@ -78,10 +78,15 @@ impl Cluster {
         self.agent(id).map_or("an agent that is gone", |agent| &agent.host)
     }
 
-    /// Treats all tasks on unreserved resources as preempted.
-    pub fn reclaim(&mut self) {
+    /// Treats tasks on unreserved resources as ended: those that hold these amounts, or else all.
+    pub fn reclaim(&mut self, only: Option<&BTreeMap<AgentId, proffer_types::Quantities>>) {
         for agent in Arc::make_mut(&mut self.agents).values_mut().map(Arc::make_mut) {
-            add(&mut agent.free, proffer_types::Role::star(), &std::mem::take(&mut agent.lent));
+            let freed = only
+                .map_or(Some(&agent.lent), |it| it.get(&agent.id))
+                .map(|it| it.intersection(&agent.lent))
+                .unwrap_or_default();
+            agent.lent = agent.lent.without(&freed);
+            add(&mut agent.free, proffer_types::Role::star(), &freed);
         }
     }
 }

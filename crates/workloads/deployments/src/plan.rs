@@ -84,6 +84,8 @@ pub struct Plan {
     pub wants: Vec<Want>,
     /// What waits for its launch delay. Room is held for it meanwhile.
     pub(crate) delayed: Vec<Want>,
+    /// The room that resident instances need in order to grow.
+    pub(crate) growth: Vec<(Arc<Service>, Vec<proffer_types::demand::Shape>)>,
     /// The services whose wants replace instances that they have had.
     pub(crate) replacing: BTreeSet<proffer_marathon::PathId>,
     /// Instances to remove from the edge proxy.
@@ -196,6 +198,11 @@ impl<'a> Planner<'a> {
             && !(service.wants.is_empty() && service.delayed.is_empty())
         {
             self.plan.replacing.insert(service.id.clone());
+        }
+        if !service.residents.growth.is_empty() {
+            self.plan.growth.extend(
+                service.desired.tree.get(service.id).map(|it| (Arc::clone(it), service.residents.growth)),
+            );
         }
         self.plan.delayed.extend(service.delayed.into_iter().map(|(want, _)| want));
         for want in service.wants {

@@ -93,6 +93,8 @@ pub(crate) struct Residents {
     /// The instances that should run.
     pub attached: BTreeSet<u16>,
     pub obstacles: Vec<Obstacle>,
+    /// The room that instances need on their agents in order to grow.
+    pub growth: Vec<proffer_types::demand::Shape>,
 }
 
 impl<'a> Assessment<'a> {
@@ -168,6 +170,7 @@ impl<'a> Assessment<'a> {
         let stop_good = stop.saturating_sub(counts.old - counts.old_good);
         let chosen = victims::choose(spec, self.actual, old, stop, stop_good);
         let (victims, obstacles) = self.with_room(spec, &chosen);
+        self.residents.growth = self.growth(spec, &chosen);
         self.victims.extend(victims);
         self.residents.obstacles.extend(obstacles);
     }

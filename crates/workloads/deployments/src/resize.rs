@@ -3,23 +3,39 @@
 
 use std::collections::BTreeSet;
 
-use proffer_cluster::{Usable, scalars};
+use proffer_cluster::{Scalars, Usable, quantities, scalars};
 use proffer_marathon::Spec;
 use proffer_marathon::status::Cause;
+use proffer_types::demand::Shape;
 
 use crate::assess::{Assessment, Member};
 use crate::resident::home;
 use crate::{AgentId, Obstacle, Owner};
 
 impl Assessment<'_> {
+    /// How much more than now an instance needs as `spec`. Its disk cannot change.
+    fn increase(&self, spec: &Spec, instance: &crate::Instance) -> Scalars {
+        let old = self.desired.configuration(self.id, instance.id.config());
+        let (old, new) = (scalars(old.map_or(spec, |it| &it.spec).resources()), scalars(spec.resources()));
+        [0, 1, 2, 3].map(|kind| new[kind].saturating_sub(old[kind]))
+    }
+
+    /// What must be held for `chosen` and for the instances that are stopping, or batch work would take it.
+    pub(crate) fn growth(&self, spec: &Spec, chosen: &[&Member]) -> Vec<Shape> {
+        let members = self.members.iter().filter(|it| it.ending).chain(chosen.iter().copied());
+        let all = members
+            .map(|it| (it.instance.agent, self.increase(spec, it.instance)))
+            .filter(|(_, more)| *more != [0; 4]);
+        all.map(|(agent, more)| Shape { agent: Some(agent), ..Shape::new(quantities(more).into(), 1) })
+            .collect()
+    }
+
     /// Those of `chosen` that may be stopped now to start again as `spec`, and why others cannot.
     pub(crate) fn with_room(&self, spec: &Spec, chosen: &[&Member]) -> (Vec<u128>, Vec<Obstacle>) {
         let (mut victims, mut obstacles, mut restarting) = (Vec::new(), Vec::new(), None);
         for Member { instance, .. } in chosen {
-            let old = self.desired.configuration(self.id, instance.id.config());
-            let (old, new) =
-                (scalars(old.map_or(spec, |it| &it.spec).resources()), scalars(spec.resources()));
-            let more = [0, 1, 3].map(|kind| new[kind].saturating_sub(old[kind]));
+            let [cpus, memory, _, gpus] = self.increase(spec, instance);
+            let more = [cpus, memory, gpus];
             if more == [0; 3] {
                 victims.push(instance.id.uuid);
                 continue;

@@ -34,7 +34,25 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
     let mut shapes = |role: &str| Some(all(by_role.remove(role)?)?.concat());
     let roles = plan.roles.iter().map(|role| (role.clone(), shapes(role.as_str()))).collect();
     let mut requests = Requests { roles, revive: plan.revive.clone(), ..Requests::default() };
-    let is_lost = |want: &Want| want.only.is_some() || plan.replacing.contains(want.service.id());
+    for (service, shapes) in &plan.growth {
+        let (Ok(role), key) =
+            (proffer_types::Role::new(service.spec.role()), (service.id().as_str(), shapes[0].agent))
+        else {
+            continue;
+        };
+        requests.needs.push(Need {
+            role: role.clone(),
+            tag: tag(key),
+            shape: shapes[0].clone(),
+            is_at_limit: false,
+        });
+        requests.hold(&role, key, Purpose::Replacement, shapes.clone());
+    }
+    let is_lost = |want: &Want| {
+        want.only.is_some()
+            || (!want.vacancies.is_empty() && want.vacancies.iter().all(|it| it.home.is_some()))
+            || plan.replacing.contains(want.service.id())
+    };
     // An update gives its additional room back, so it need not wait for its role's turn either.
     let purpose = |want: &Want| {
         if is_lost(want) || want.placed.len() < want.others.len() {
@@ -71,9 +89,6 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
 
 /// Unlike the demand, this does not depend on what was free at the last listing, which batch work may have taken since.
 fn room_to_hold(want: &Want, actual: &Actual) -> Vec<Shape> {
-    if !want.vacancies.is_empty() {
-        return describe(want, actual).unwrap_or_default();
-    }
     let fit = want.fit(actual);
     let is_usable = |agent: &Agent| {
         want.allows(agent.id)
@@ -82,6 +97,9 @@ fn room_to_hold(want: &Want, actual: &Actual) -> Vec<Shape> {
     };
     let shape = fit
         .shape(want.count, actual.agents().filter(|agent| !is_usable(agent)).map(|agent| agent.id).collect());
+    if !want.vacancies.is_empty() {
+        return residents(&want.service.spec, &fit, actual, &want.vacancies, shape, true).unwrap_or_default();
+    }
     vec![Shape { one_per_agent: shape.one_per_agent || want.only.is_some(), ..shape }]
 }
 
@@ -111,7 +129,7 @@ fn describe(want: &Want, actual: &Actual) -> Option<Vec<Shape>> {
     }
     let any = fit.shape(want.count, useless.iter().map(|agent| agent.id).collect());
     if !want.vacancies.is_empty() {
-        return residents(spec, &fit, actual, &want.vacancies, any);
+        return residents(spec, &fit, actual, &want.vacancies, any, false);
     }
     let most = if any.one_per_agent || !fit.fixed_ports.is_empty() { 1 } else { u64::from(want.count) };
     let room = usable.iter().filter(|agent| fit.lacks(agent, &agent.free).is_empty()).map(|agent| {
@@ -121,16 +139,17 @@ fn describe(want: &Want, actual: &Actual) -> Option<Vec<Shape>> {
     (room.sum::<u64>() < want.count.into()).then(|| vec![any])
 }
 
-/// What resident instances need besides their reservations and volumes; `None` if one of them fits.
+/// What resident instances need besides their reservations and volumes; `None` if one of them fits, unless it is for a hold.
 fn residents(
     spec: &Spec,
     fit: &Fit,
     actual: &Actual,
     vacancies: &[Vacancy],
     mut new: Shape,
+    is_for_hold: bool,
 ) -> Option<Vec<Shape>> {
     let fits = |vacancy, agent: &Agent| {
-        room(spec, fit, actual, vacancy, agent, (&agent.free, &agent.storage)).is_ok()
+        !is_for_hold && room(spec, fit, actual, vacancy, agent, (&agent.free, &agent.storage)).is_ok()
     };
     let mut all = Vec::new();
     for (vacancy, agent) in vacancies.iter().filter_map(|it| Some((*it, actual.agent(it.home?)?))) {
@@ -143,6 +162,9 @@ fn residents(
             rest.wanted = [0, 1, 2, 3].map(|kind| fit.wanted[kind].saturating_sub(held.scalars()[kind]));
             rest.dynamic_ports = fit.dynamic_ports.saturating_sub(held.dynamic_ports(&fit.fixed_ports));
             rest.fixed_ports.retain(|port| !held.has_port(*port));
+        }
+        if is_for_hold && rest.wanted == [0; 4] {
+            continue;
         }
         // A shape must have some amount.
         rest.wanted[0] = rest.wanted[0].max(1);

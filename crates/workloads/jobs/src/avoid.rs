@@ -19,6 +19,8 @@ const PAUSE_MAX_MS: u64 = 3_600_000;
 const LISTING_MS: u64 = 10_000;
 /// How long the agents of a gang that has failed are kept for its next attempt.
 const RESTART_MS: u64 = 15_000;
+/// The time until the masters know that it is due, and hold its room.
+const STATING_MS: u64 = 2_000;
 const STREAKS_MAX: usize = 100_000;
 /// How long a task without a time limit is assumed to run.
 const UNLIMITED_MS: u64 = 3_600_000;
@@ -124,7 +126,9 @@ impl<'a> Chooser<'a> {
             run.layout.is_gang()
                 && run.failure.is_none()
                 && run.policy().retries.is_some()
-                && (run.verdict.is_some() || now < run.retry(0).due_ms)
+                && (run.verdict.is_some()
+                    || (now < run.retry(0).due_ms + STATING_MS
+                        && tasks.of(&run.job, &run.id).next().is_none()))
                 && run
                     .last_failure
                     .as_ref()
@@ -189,13 +193,15 @@ impl<'a> Chooser<'a> {
     }
 
     /// Adds the agents of the role's gangs that are about to restart, unless their priority is lower.
-    pub(crate) fn spare_gangs(&self, avoided: &mut Arc<Avoided>, role: &Role, priority: i64) {
+    pub(crate) fn spare_gangs(&self, avoided: &mut Arc<Avoided>, own: &Run, role: &Role, priority: i64) {
         let is_ahead = |run: &&&Run| {
             run.definition
                 .as_ref()
                 .is_some_and(|it| it.role == *role && i64::from(it.policy().priority) >= priority)
         };
-        for run in self.restarting.iter().filter(is_ahead) {
+        for run in
+            self.restarting.iter().filter(is_ahead).filter(|it| (&it.job, &it.id) != (&own.job, &own.id))
+        {
             let attempt = run.last_failure.as_ref().map(|it| it.attempt);
             let ended = run.failures.iter().chain(&run.successes).filter(|it| Some(it.attempt) == attempt);
             Arc::make_mut(avoided).extend(ended.map(|it| (AgentId(it.agent), Why::Gang)));
@@ -205,13 +211,10 @@ impl<'a> Chooser<'a> {
 
 fn held(jobs: &Jobs, tasks: &Tasks, now: u64) -> BTreeMap<AgentId, Quantities> {
     let recent = tasks.freed.0.iter().filter(|(_, (since_ms, _))| now < since_ms + LISTING_MS);
-    let mut held = BTreeMap::from_iter(recent.map(|(agent, (_, amounts))| (*agent, amounts.clone())));
-    for run in jobs.all().flat_map(|entry| &entry.active) {
-        let each = quantities(run.amounts());
-        for (_, task) in tasks.of(&run.job, &run.id) {
-            let sum = held.entry(task.agent).or_default();
-            *sum = sum.saturating_add(&each);
-        }
+    let mut held = tasks.held(jobs, |_| true);
+    for (agent, (_, amounts)) in recent {
+        let sum = held.entry(*agent).or_default();
+        *sum = sum.saturating_add(amounts);
     }
     held
 }

@@ -164,9 +164,19 @@ fn choose<'a>(
     if free.values().any(|it| less(wanted, *it) == [0; 4]) {
         // Without a limit, something else keeps it from that room, and would keep it from more.
         // Which kind is limited is not known. CPUs come first, and the pause bounds the harm of a wrong guess.
-        let taken =
-            cover([wanted[0], 0, 0, wanted[3]], &candidates).filter(|_| need.is_at_limit).unwrap_or_default();
-        return (u32::from(!taken.is_empty()), taken.iter().map(|it| it.name).collect());
+        let mut counts = (1..=shape.count.min(INSTANCES_MAX)).rev().filter(|_| need.is_at_limit);
+        let (count, taken) = counts
+            .find_map(|count| {
+                Some((
+                    count,
+                    cover(
+                        [wanted[0], 0, 0, wanted[3]].map(|it| it.saturating_mul(count.into())),
+                        &candidates,
+                    )?,
+                ))
+            })
+            .unwrap_or_default();
+        return (count, taken.iter().map(|it| it.name).collect());
     }
     // One instance for each agent, as most constraints that count instances ask.
     candidates.sort_by_key(|it| it.agent);

@@ -66,7 +66,7 @@ impl Report<'_> {
                 },
             ));
         }
-        rows.sort_by_key(|(want, row)| (row.position, want.run.created_ms));
+        rows.sort_by_key(|(want, row)| (row.position, want.turn.share, want.run.created_ms));
         let mut changes = self.limits();
         for (want, row) in rows.iter_mut().take((PAIRS_MAX / self.cluster.agents.len().max(1)).min(RUNS_MAX))
         {

@@ -119,7 +119,7 @@ pub fn wants(jobs: &Jobs, tasks: &Tasks, cluster: &Cluster, now: u64) -> Vec<Wan
             wants.extend(groups.into_iter().map(|(failed_on, indexes)| {
                 let mut avoided = chooser.avoided(run, definition, failed_on);
                 let tag = tag((definition.kind(), &avoided));
-                chooser.spare_gangs(&mut avoided, &definition.role, priority + age as i64);
+                chooser.spare_gangs(&mut avoided, run, &definition.role, priority + age as i64);
                 Want {
                     run: Arc::clone(run),
                     definition: Arc::clone(definition),

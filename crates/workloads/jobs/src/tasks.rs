@@ -1,10 +1,11 @@
 //! The tasks of jobs, as the masters report them. None of this is stored.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use proffer_types::{AgentId, Reason, Source, Status, TaskState};
+use proffer_types::{AgentId, Quantities, Reason, Role, Source, Status, TaskState};
 
 use crate::Jobs;
 use crate::avoid::{Failures, Freed};
@@ -78,6 +79,24 @@ impl Tasks {
     ) -> impl Iterator<Item = (&'a TaskName, &'a Task)> + use<'a> {
         let name = |index| TaskName { job: Arc::clone(job), run: Arc::clone(run), index, attempt: 0 };
         self.by_name.range(name(0)..name(u32::MAX)).map(|(name, task)| (name, &**task))
+    }
+
+    /// What the jobs of some roles hold on each agent.
+    pub fn held(&self, jobs: &Jobs, counts: impl Fn(&Role) -> bool) -> BTreeMap<AgentId, Quantities> {
+        let mut held: BTreeMap<AgentId, Quantities> = BTreeMap::new();
+        for run in jobs
+            .all()
+            .filter(|entry| counts(entry.role()))
+            .flat_map(|entry| &entry.active)
+            .filter(|run| !run.policy().is_revocable)
+        {
+            let each = proffer_cluster::quantities(run.amounts());
+            for (_, task) in self.of(&run.job, &run.id) {
+                let sum = held.entry(task.agent).or_default();
+                *sum = sum.saturating_add(&each);
+            }
+        }
+        held
     }
 
     /// Takes a status, unless the task is known to have ended.

@@ -126,3 +126,17 @@ fn a_gang_keeps_its_agents_until_its_retry() {
     world.run_for(10);
     assert_eq!(world.order(), "ggggll");
 }
+
+#[test]
+fn a_preempted_gang_is_stated_before_others_may_take_its_agents() {
+    let mut world = World::new(2);
+    world.submit("g", "900", "GANG=2 RETRIES=0");
+    world.submit("l", "900", "");
+    world.settle();
+    world.masters.join(Agent { closed: true, ..agent(1, Default::default()) });
+    world
+        .end(&world.alive()[0], proffer_types::TaskState::Killed)
+        .set_preempted(&proffer_types::Role::star());
+    world.run_for(1);
+    assert_eq!(world.order(), "gg");
+}

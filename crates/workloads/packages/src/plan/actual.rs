@@ -202,11 +202,11 @@ impl Actual {
         self.since_ms.get_or_insert(now);
     }
 
-    /// The cluster as it would be if all tasks on unreserved resources had been preempted.
+    /// The cluster as it would be if all tasks on unreserved resources had ended, or only those that hold these amounts.
     #[must_use]
-    pub fn reclaimed(&self) -> Self {
+    pub fn reclaimed(&self, only: Option<&BTreeMap<AgentId, proffer_types::Quantities>>) -> Self {
         let mut all = self.clone();
-        all.cluster.reclaim();
+        all.cluster.reclaim(only);
         all
     }
 

@@ -255,6 +255,10 @@ impl<'a, 'b> Placer<'a, 'b> {
     fn place(&mut self, id: &'a PodId, pod: &Pod) -> Result<Option<Step>, String> {
         let (survey, want) = (self.survey, self.survey.want(id));
         let (claim, volume) = (survey.claim(id), survey.volume(id));
+        // It keeps its place until there is another, which nobody makes unless it asks.
+        if pod.runs() && pod.place.as_ref().is_some_and(|it| survey.wants_to_leave(id, pod, it.agent)) {
+            self.note_lack(id);
+        }
         let create = (want.disk_bytes > 0 && volume.is_none() && !pod.has_volume).then_some(want.disk_bytes);
         let growth = volume.map(|volume| want.disk_bytes.saturating_sub(volume.bytes));
         let bytes = create.or(growth).unwrap_or(0);

@@ -173,7 +173,7 @@ impl Survey<'_> {
         }
     }
 
-    fn must_leave(&self, id: &PodId, pod: &Pod, home: AgentId) -> bool {
+    pub(crate) fn wants_to_leave(&self, id: &PodId, pod: &Pod, home: AgentId) -> bool {
         let is_bound = self.want(id).disk_bytes > 0 && (pod.has_volume || self.volume(id).is_some());
         let Some(agent) = self.actual.cluster.agent(home) else {
             let is_last_copy = pod.data.exists()
@@ -183,9 +183,12 @@ impl Survey<'_> {
         };
         let is_lost = self.actual.away_since_ms.get(&home).is_some_and(|since| since + AWAY_MS <= self.now);
         let is_shut_out = agent.state() == AgentState::Closed && pod.runs() && self.tasks(id).is_empty();
-        !is_bound
-            && (is_lost || is_shut_out || agent.state() == AgentState::Draining)
-            && Placer::new(self).choose(id).is_ok()
+        !is_bound && (is_lost || is_shut_out || agent.state() == AgentState::Draining)
+    }
+
+    fn must_leave(&self, id: &PodId, pod: &Pod, home: AgentId) -> bool {
+        self.wants_to_leave(id, pod, home)
+            && (self.actual.cluster.agent(home).is_none() || Placer::new(self).choose(id).is_ok())
     }
 
     fn progress(&self, next: &mut Installation) {
