@@ -257,7 +257,7 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
         {
             teams.ok("eng", &format!("proffer job create eng.{id} --cpus {cpus} --priority {priority} -- sleep 3600; proffer job run eng.{id}")).await;
         }
-        teams.ok("ads", "proffer job create ads.due --cpus 0.5 --priority -1000 -- true; proffer job run ads.due --wait").await;
+        teams.ok("ads", "proffer job create ads.due --cpus 0.4 --priority -1000 -- true; proffer job run ads.due --wait").await;
         teams
             .ok("ads", "proffer service run ads/api --cpus 0.05 --mem 32MiB --ports 1 --wait -- sleep 3600")
             .await;
