@@ -5,7 +5,7 @@
 
 mod engine;
 #[cfg(test)]
-mod full_cluster;
+mod full_cluster_tests;
 mod launch;
 pub(crate) mod output;
 #[cfg(test)]

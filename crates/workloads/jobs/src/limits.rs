@@ -24,9 +24,11 @@ pub const OMISSIONS: usize = 50;
 pub const MISSED: usize = 1_000;
 /// Further launches of a task that was dropped before it started.
 pub const DROPS: u32 = 10;
-/// The variables that are given to one run, and their size.
+/// The variables that are given to one run.
 pub const RUN_VARIABLES: usize = 100;
+/// Their total size.
 pub const RUN_ENV_BYTES: usize = 16 << 10;
-/// The failed attempts of a run whose last lines are stored, and the size of each stream's.
+/// The failed attempts of a run whose last lines are stored.
 pub const LAST_LINES: usize = 3;
+/// What is stored of each stream.
 pub const LAST_LINES_BYTES: usize = 2 << 10;

@@ -58,6 +58,12 @@ pub(super) fn check() -> Result<Vec<String>> {
     Ok(problems)
 }
 
+/// Environment variables of tasks that have the name of a label, and the files that name them.
+const VARIABLES: [(&str, &str); 2] = [
+    ("\"PROFFER_ROLE\"", "agent/src/core/container.rs"),
+    ("\"PROFFER_ROLE\"", "crates/wire/src/from_proto/container.rs"),
+];
+
 /// The string literals in the rows of the table of labels, with their quotes.
 fn label_keys(table: &str) -> Vec<&str> {
     let literals = table.lines().filter_map(|line| Some(line.split_once(" = ")?.1.split_once(": ")?.0));
@@ -71,7 +77,8 @@ fn strays(path: &str, source: &str, label_keys: &[&str]) -> Vec<String> {
     for (texts, homes) in
         CONFINED.iter().chain(&labels).filter(|(_, homes)| !homes.iter().any(|home| path.starts_with(home)))
     {
-        let used = texts.iter().filter(|text| product.contains(**text));
+        let used =
+            texts.iter().filter(|text| product.contains(**text) && !VARIABLES.contains(&(**text, path)));
         found.extend(
             used.map(|text| {
                 format!("{path} contains `{text}`: use the typed field, which {} fills", homes[0])
