@@ -5,6 +5,8 @@
 //! agent go to the first client in the order that may have them and has not declined them. The order changes only
 //! between agents: the next agent sees the shares after this one's grants.
 
+use std::collections::BTreeSet;
+
 use proffer_types::offer::Allotment;
 use proffer_types::resources::ScalarKind;
 use proffer_types::{AgentId, Resources};
@@ -127,16 +129,19 @@ impl Allocator {
     }
 
     /// The agents to consider. Their order does not depend on their number or the budget.
-    fn next_agents(&self, seed: u64, budget: usize) -> impl Iterator<Item = u32> + use<> {
+    fn next_agents(&self, seed: u64, budget: usize) -> Vec<u32> {
         let dirty = self.dirty.iter();
-        let mut agents: Vec<_> =
-            dirty.map(|at| ((self.packing_key(at), shuffled(seed, self.agent(at).id)), at)).collect();
-        if budget < agents.len() {
-            agents.select_nth_unstable(budget);
-            agents.truncate(budget);
+        // Complete holds come first, so that their clients can hold the next room before others take it.
+        let complete = self.holds.all.iter().filter(|it| it.start_ms <= self.now_ms);
+        let first = BTreeSet::from_iter(complete.flat_map(|it| it.places.keys().copied()));
+        let position = |at: u32| shuffled(seed, self.agent(at).id);
+        if self.queuing.is_empty() && first.is_empty() {
+            return least(dirty.map(|at| (position(at), at)).collect(), budget);
         }
-        agents.sort_unstable();
-        agents.into_iter().map(|(_, at)| at)
+        least(
+            dirty.map(|at| ((!first.contains(&at), self.packing_key(at), position(at)), at)).collect(),
+            budget,
+        )
     }
 
     /// While a queue waits, the fullest agents come first and those with GPUs last. That keeps whole agents free for large requests.
@@ -308,6 +313,16 @@ impl Allocator {
         }
         if parts.is_empty() { Decision::Unwanted } else { Decision::Parts(parts, left) }
     }
+}
+
+/// The `count` agents with the least keys, in order.
+fn least<K: Ord>(mut agents: Vec<(K, u32)>, count: usize) -> Vec<u32> {
+    if count < agents.len() {
+        agents.select_nth_unstable(count);
+        agents.truncate(count);
+    }
+    agents.sort_unstable();
+    agents.into_iter().map(|(_, at)| at).collect()
 }
 
 /// The agent's position in a pseudo-random order. The finisher of splitmix64 is a bijection, so positions are unique.

@@ -264,13 +264,14 @@ impl Planner<'_, '_> {
         };
         let (shortage, packing) =
             (one.amounts().map(lack).max().unwrap_or(0), self.allocator.packing_key(at));
-        let role = &self.allocator.client(self.hold.client).role;
+        let client = self.allocator.client(self.hold.client);
         let is_own = !self.wants.is_gang
             && self.wants.unmet > 1
             && self.wants.purpose == Purpose::Batch
-            && (self.occupants)(self.allocator.agent(at).id)
-                .iter()
-                .any(|it| it.role == role && size(it.resources) == one);
+            && (client.queue.offers.get(&at).into_iter().flatten().any(|(it, _)| it.tag == self.hold.tag)
+                || (self.occupants)(self.allocator.agent(at).id)
+                    .iter()
+                    .any(|it| *it.role == client.role && size(it.resources) == one));
         let (mut slots, mut found) = (Vec::new(), 0);
         for (time_ms, free) in timeline.steps(self.allocator.now_ms) {
             let fitting = shape.fits(&free).min(most);
