@@ -204,7 +204,10 @@ impl<'a> Chooser<'a> {
         {
             let attempt = run.last_failure.as_ref().map(|it| it.attempt);
             let ended = run.failures.iter().chain(&run.successes).filter(|it| Some(it.attempt) == attempt);
-            Arc::make_mut(avoided).extend(ended.map(|it| (AgentId(it.agent), Why::Gang)));
+            let agents = ended
+                .map(|it| AgentId(it.agent))
+                .chain(self.tasks.of(&run.job, &run.id).map(|(_, it)| it.agent));
+            Arc::make_mut(avoided).extend(agents.map(|id| (id, Why::Gang)));
         }
     }
 }
