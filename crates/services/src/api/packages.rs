@@ -27,7 +27,7 @@ struct Facts {
     /// The generated values in each volume.
     origins: BTreeMap<String, Provenance>,
     quotas: Quotas,
-    /// What the role's jobs hold on each agent. A package comes before them.
+    /// What the parent role's jobs hold on each agent. A package comes before them.
     batch: Batch,
 }
 
@@ -231,11 +231,12 @@ async fn facts(call: &Call, role: &str) -> Result<Facts, Fault> {
     let origins = origins.await.map_err(|error| Fault::new(503, error))?;
     let roles = packages.roles().await.map_err(|error| Fault::new(503, error))?;
     let (jobs, own) = (call.services.jobs.snapshot(), proffer_types::Role::new(role).unwrap_or_default());
+    let owner = own.parent().unwrap_or(own);
     // A replacement stops its pod first, which must not then wait for long jobs.
     let may_wait = !call.incoming.request.path.ends_with("/replace");
     Ok(Facts {
         origins,
-        batch: jobs.tasks.held(&jobs.jobs, |role| may_wait && role.is_within(&own)),
+        batch: jobs.tasks.held(&jobs.jobs, |role| may_wait && role.is_within(&owner)),
         quotas: Quotas::new(role, roles),
     })
 }

@@ -245,6 +245,7 @@ impl Engine {
             {
                 requests.needs.push(Need {
                     role: role.clone(),
+                    owner: role.parent().unwrap_or_else(|| role.clone()),
                     tag: tag((&installation.name, at, shape.agent)),
                     shape,
                     is_at_limit,

@@ -23,6 +23,8 @@ pub struct Requests {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Need {
     pub role: Role,
+    /// The role whose jobs make room. A package runs in a sub-role of it.
+    pub owner: Role,
     pub tag: u64,
     pub shape: Shape,
     /// Whether the role's limit keeps them from room that is free.

@@ -42,6 +42,7 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
         };
         requests.needs.push(Need {
             role: role.clone(),
+            owner: role.clone(),
             tag: tag(key),
             shape: shapes[0].clone(),
             is_at_limit: false,
@@ -74,6 +75,7 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
                 actual.obstacles.get(id).is_some_and(|it| matches!(it.cause, Cause::Limit | Cause::Headroom));
             requests.needs.extend(shapes.first().filter(|_| is_due).map(|shape| Need {
                 role: role.clone(),
+                owner: role.clone(),
                 tag: tag(id.as_str()),
                 shape: shape.clone(),
                 is_at_limit,

@@ -105,7 +105,8 @@ impl Displacer {
 /// The youngest first. `None` while earlier victims are still ending.
 fn candidates<'a>(jobs: &Jobs, need: &Need, tasks: &'a Tasks, now: u64) -> Option<Vec<Candidate<'a>>> {
     let mut all = Vec::new();
-    for run in jobs.all().filter(|entry| entry.role().is_within(&need.role)).flat_map(|entry| &entry.active) {
+    for run in jobs.all().filter(|entry| entry.role().is_within(&need.owner)).flat_map(|entry| &entry.active)
+    {
         let policy = run.policy();
         let is_retried = policy.retries.is_some()
             && !run.is_restored
@@ -177,6 +178,9 @@ fn choose<'a>(
             })
             .unwrap_or_default();
         return (count, taken.iter().map(|it| it.name).collect());
+    }
+    if need.is_at_limit && cover([wanted[0], 0, 0, 0], &candidates).is_none() {
+        return Default::default();
     }
     // One instance for each agent, as most constraints that count instances ask.
     candidates.sort_by_key(|it| it.agent);

@@ -105,8 +105,13 @@ fn a_service_displaces_only_retried_tasks_of_its_role_and_only_if_that_helps() {
         let (mut world, mut displacer) = (World::new(2), crate::Displacer::default());
         world.submit("a", "50", &format!("ARRAY=2 {labels}"));
         let shape = proffer_types::demand::Shape::new(proffer_types::Resources::parse(size).unwrap(), 1);
-        let needs =
-            [proffer_cluster::Need { role: Role::new(role).unwrap(), tag: 1, shape, is_at_limit: false }];
+        let needs = [proffer_cluster::Need {
+            role: Role::new(role).unwrap(),
+            owner: Role::new(role).unwrap(),
+            tag: 1,
+            shape,
+            is_at_limit: false,
+        }];
         for _ in 0..80 {
             world.run_for(1);
             let mut draft = world.jobs.clone();
