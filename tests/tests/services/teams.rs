@@ -558,6 +558,7 @@ async fn packages_and_growing_services_take_room_from_their_own_batch_work() {
     teams.ok("admin", "proffer role set eng --limit cpus:9").await;
     runs(8).await;
     teams.ok("eng", &db(0.4)).await;
-    runs(7).await;
+    // Of the 2 CPUs, `ads/web` has 0.1 and the package 0.2.
+    runs(6).await;
     teams.dev.interrupt().await;
 }
