@@ -17,7 +17,7 @@ struct Timeline {
     free: Resources,
     /// What becomes free, in order of time.
     ends: Vec<(u64, Resources)>,
-    /// What is promised to others, and until when; `None` for good.
+    /// What is promised to others, and until when; `None` means permanently.
     promises: Vec<(Option<u64>, Resources)>,
 }
 
