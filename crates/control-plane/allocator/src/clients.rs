@@ -238,9 +238,10 @@ impl Allocator {
                 && client.tagged(tag).is_some()
                 && !matches!(self.frameworks[&client.framework].service, Service::Last { .. })
         };
-        let ended = Vec::from_iter(
-            self.holds.all.iter().filter(|it| it.client == at && !is_needed(it.tag)).map(|it| it.tag),
-        );
+        let held = self.holds.all.iter().filter(|it| it.client == at).map(|it| it.tag);
+        let expired = self.holds.expired.range((at, 0)..=(at, u64::MAX)).map(|((_, tag), _)| *tag);
+        let ended = Vec::from_iter(held.chain(expired).filter(|tag| !is_needed(*tag)));
+        ended.iter().for_each(|tag| _ = self.holds.expired.remove(&(at, *tag)));
         self.end_holds(|it| it.client == at && ended.contains(&it.tag));
         if is_queuing && !was_queuing {
             self.client_mut(at).queue.served_ms = self.now_ms;

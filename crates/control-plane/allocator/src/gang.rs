@@ -47,7 +47,7 @@ impl Allocator {
         if parts.values().any(|(at, ..)| self.hold_for_overtaken(client, tag, *at, occupants)) {
             return;
         }
-        self.end_holds(|it| (it.client, it.tag) == (client, tag));
+        self.on_served(client, tag);
         let deadline_ms = self
             .holds
             .all

@@ -177,7 +177,7 @@ impl Allocator {
                 }
                 Decision::One(client, part, instances) => {
                     if !self.hold_for_overtaken(client, 0, at, occupants) {
-                        self.end_holds(|it| (it.client, it.tag) == (client, 0));
+                        self.on_served(client, 0);
                         grants.push(self.grant_part(at, client, part, &instances, None));
                     }
                 }

@@ -14,7 +14,12 @@ const UNKNOWN_LIFETIME_MS: u64 = 600_000;
 pub(crate) fn occupants(registry: &Registry, agent: AgentId, now: u64) -> Vec<Occupant<'_>> {
     let live = registry.launches_on_agent(agent).filter(|task| !task.is_terminal());
     live.filter_map(|task| {
-        Some(Occupant { role: &task.role, resources: &task.resources, ends_ms: ends_ms(task, now)? })
+        Some(Occupant {
+            role: &task.role,
+            resources: &task.resources,
+            launched_ms: task.created_at.0,
+            ends_ms: ends_ms(task, now)?,
+        })
     })
     .collect()
 }

@@ -127,6 +127,8 @@ impl World<'_> {
                 .map(|it| Occupant {
                     role: &it.grant.role,
                     resources: &it.grant.resources,
+                    // It matters only for tasks without a limit.
+                    launched_ms: 0,
                     ends_ms: it.limit_ms,
                 })
                 .collect()

@@ -30,6 +30,8 @@ const WORK_PER_MS: u64 = 100;
 const BURST_MS: u64 = 2_000;
 /// How long a team without any batch work waits before it has room held out of turn.
 const STARVED_MS: u64 = 60_000;
+/// How long a demand's first hold keeps room idle behind tasks without a time limit.
+const PATIENCE_MS: u64 = 600_000;
 /// Holds for the batch work of one client.
 const BATCH_HOLDS_MAX: usize = 4;
 /// Clients that are examined before a grant.
@@ -40,6 +42,7 @@ const OVERTAKEN_MAX: usize = 64;
 pub struct Occupant<'a> {
     pub role: &'a Role,
     pub resources: &'a Resources,
+    pub launched_ms: u64,
     /// The latest time; `u64::MAX` if it has no limit.
     pub ends_ms: u64,
 }
@@ -59,6 +62,18 @@ pub(crate) struct Holds {
     work: u64,
     /// Until when a client's tag is not planned for.
     rests: BTreeMap<(u32, u64), u64>,
+    /// By client and tag, until the demand is served or withdrawn.
+    pub(crate) expired: BTreeMap<(u32, u64), Expired>,
+}
+
+/// When the first and the last expired hold of a demand began.
+///
+/// Tasks without a limit that have outlasted a hold may never end, so the demand no longer waits for them. Each further hold lasts
+/// twice as long as the wait before it, and so eventually outlasts any task that does end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Expired {
+    first_ms: u64,
+    last_ms: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -125,6 +140,19 @@ impl Holds {
         (!self.all.is_empty()).then(|| {
             (self.planned_ms + period_ms).max((self.work / WORK_PER_MS).saturating_sub(BURST_MS / 2))
         })
+    }
+
+    /// Records whether a hold without a known start has lasted too long.
+    fn expire(&mut self, hold: &Hold, now_ms: u64) -> bool {
+        let key = (hold.client, hold.tag);
+        let first_ms = self.expired.get(&key).map_or(hold.since_ms, |it| it.first_ms);
+        let is_expired = hold.purpose == Purpose::Batch
+            && hold.start_ms == NEVER
+            && now_ms - hold.since_ms >= PATIENCE_MS.max(2 * (hold.since_ms - first_ms));
+        if is_expired {
+            self.expired.insert(key, Expired { first_ms, last_ms: hold.since_ms });
+        }
+        is_expired
     }
 
     fn spend(&mut self, now_ms: u64, work: u64) {
@@ -332,7 +360,9 @@ impl Allocator {
             let (new, work) = self.plan_hold(client, tag, occupants);
             self.holds.spend(self.now_ms, work);
             let position = self.holds.position(client, tag).expect("only its own turn removes it");
-            let Some(new) = new.filter(|new| new.rank == self.holds.all[position].rank) else {
+            let Some(new) = new.filter(|new| {
+                new.rank == self.holds.all[position].rank && !self.holds.expire(new, self.now_ms)
+            }) else {
                 self.end_holds(|it| (it.client, it.tag) == (client, tag));
                 continue;
             };
@@ -352,6 +382,11 @@ impl Allocator {
             self.holds.all[position] = new;
         }
         (self.holds.is_stale, self.holds.planned_ms) = (false, self.now_ms);
+    }
+
+    pub(crate) fn on_served(&mut self, client: u32, tag: u64) {
+        self.holds.expired.remove(&(client, tag));
+        self.end_holds(|it| (it.client, it.tag) == (client, tag));
     }
 
     pub(crate) fn end_holds(&mut self, mut which: impl FnMut(&Hold) -> bool) {

@@ -75,6 +75,14 @@ impl Allocator {
     /// Also returns how many agents and tasks it has examined.
     pub(super) fn plan_hold(&self, client: u32, tag: u64, occupants: Occupants<'_>) -> (Option<Hold>, u64) {
         let Some(wants) = self.client(client).tagged(tag) else { return (None, 0) };
+        let expired = self.holds.expired.get(&(client, tag));
+        let occupants = &|agent| {
+            let mut tasks = occupants(agent);
+            tasks.retain(|task| {
+                task.ends_ms < NEVER || expired.is_none_or(|it| task.launched_ms > it.last_ms)
+            });
+            tasks
+        };
         let (rank, own) = (self.rank(client, wants.purpose), self.holds.position(client, tag));
         let (earlier, later) = self
             .holds

@@ -14,6 +14,7 @@ const TEAMS: [&str; 3] = ["a", "b", "c"];
 
 struct Task {
     grant: Grant,
+    launched_ms: u64,
     ends_ms: u64,
     /// `None` for a service.
     limit_ms: Option<u64>,
@@ -111,6 +112,7 @@ impl World {
                     Some(Occupant {
                         role: &it.grant.role,
                         resources: &it.grant.resources,
+                        launched_ms: it.launched_ms,
                         ends_ms: it.limit_ms?,
                     })
                 })
@@ -150,7 +152,7 @@ impl World {
         let grant = Grant { allotment: None, ..offer.clone() };
         let Some(allotment) = offer.allotment.clone() else {
             self.tell(Event::Launched(offer));
-            return self.tasks.push(Task { grant, ends_ms: NEVER, limit_ms: None });
+            return self.tasks.push(Task { grant, launched_ms: self.now_ms, ends_ms: NEVER, limit_ms: None });
         };
         self.tell(Event::Returned(offer));
         self.tell(Event::Used(grant.clone()));
@@ -160,6 +162,7 @@ impl World {
         assert!(!job.entry.demand.gang || started == self.now_ms / 1_000, "a gang starts in parts");
         self.tasks.push(Task {
             grant,
+            launched_ms: self.now_ms,
             ends_ms: self.now_ms + job.seconds * 1_000,
             limit_ms: Some(allotment.ends_ms),
         });
@@ -248,6 +251,31 @@ fn room_behind_an_endless_task_is_lent_for_as_long_as_it_has_been_held() {
     world.submit("a", "cpus:1", 100, 15).time_limit_ms = Some(15_000);
     world.run_for(110);
     assert_eq!((world.starts[&2], world.starts[&3]), (106, 16));
+}
+
+#[test]
+fn a_hold_behind_an_endless_task_expires_and_returns_once_that_has_ended() {
+    let mut world = World::new(&["cpus:4"]);
+    world.submit("a", "cpus:1", 1, 3_000);
+    world.submit("a", "cpus:2", 2, 5).demand.gang = true;
+    world.submit("a", "cpus:1", 100, 1_100);
+    world.run_for(4_000);
+    assert_eq!((world.starts[&3], world.starts[&2]), (600, 3_900));
+}
+
+#[test]
+fn an_expired_hold_moves_to_tasks_that_do_end() {
+    let mut world = World::new(&["cpus:4"]);
+    world.submit("a", "cpus:1", 1, 9_000);
+    world.settle();
+    world.submit("a", "cpus:3", 1, 1);
+    world.settle();
+    world.tell(Event::AgentAdded { agent: agent(1), total: r("cpus:4") });
+    world.stagger("a", false);
+    world.submit("a", "cpus:4", 1, 5);
+    world.submit("a", "cpus:1", 1_000, 40);
+    world.run_for(700);
+    assert!(world.starts.contains_key(&7));
 }
 
 #[test]
