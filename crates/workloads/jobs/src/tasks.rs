@@ -7,11 +7,13 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proffer_types::{AgentId, Quantities, Reason, Role, Source, Status, TaskState};
 
-use crate::Jobs;
 use crate::avoid::{Failures, Freed};
+use crate::{Jobs, Layout, Run};
 
 /// Added to a time limit before a task on an unreachable agent counts as ended, for the differences between clocks.
 const LIMIT_MARGIN_MS: u64 = 10_000;
+/// How long a gang waits for an unreachable member. Often only its agent is down, and the gang still works.
+const GANG_PATIENCE_MS: u64 = 300_000;
 
 /// A task id: `job:ID:RUN:INDEX:ATTEMPT`. No id of a service or package has a colon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -137,6 +139,10 @@ impl Tasks {
                 now > it.saturating_add(task.started_ms.unwrap_or(task.status.wall_ms) + LIMIT_MARGIN_MS)
             }) {
                 "the task's time limit has passed"
+            } else if (task.is_killed || now > task.status.wall_ms + GANG_PATIENCE_MS)
+                && run.is_some_and(|run| self.is_split_gang(run))
+            {
+                "the gang has stopped without this member, which may still run"
             } else {
                 (task.is_killed && run.is_none_or(|run| run.is_stopped))
                     .then_some("the task may still run")?
@@ -144,6 +150,13 @@ impl Tasks {
             Some((name.clone(), format!("{} is unreachable, and {why}", task.host)))
         }));
         ended.into_iter().for_each(|(name, message)| self.end(&name, TaskState::Failed, message, now));
+    }
+
+    /// A gang that is cut off as a whole may still be working, and must not run twice.
+    fn is_split_gang(&self, run: &Run) -> bool {
+        let unreachable =
+            self.of(&run.job, &run.id).filter(|(_, task)| task.status.state == TaskState::Unreachable);
+        matches!(run.layout, Layout::Gang(size) if unreachable.count() < size as usize)
     }
 
     /// Drops the ended tasks whose result `stored` has, or does not need. Their statuses may then be acknowledged.

@@ -38,6 +38,20 @@ fn an_unreachable_task_is_given_up_after_its_limit_or_a_stop() {
 }
 
 #[test]
+fn a_gang_is_retried_without_an_unreachable_member_unless_all_are_cut_off() {
+    for (lost, starts) in [(1, 4), (2, 2)] {
+        let mut world = World::new(4);
+        world.submit("a", "9000", "GANG=2 RETRIES=1");
+        world.settle();
+        world.alive().iter().take(lost).for_each(|name| _ = world.end(name, TaskState::Unreachable));
+        world.run_for(290);
+        assert_eq!(world.started.len(), 2);
+        world.run_for(30);
+        assert_eq!(world.started.len(), starts);
+    }
+}
+
+#[test]
 fn an_array_stops_at_its_cap_and_continues_with_what_is_left() {
     let (mut world, again) = (World::new(1), || Start { failed: true, ..Start::default() });
     world.submit("a", "1 3", "ARRAY=5 MAX_FAILURES=1");
