@@ -111,7 +111,8 @@ def play(name: str, proffer: str, out: Path, jobs: list[Job], length: int) -> di
     wait(f"the jobs of {name}", 600, lambda: len(list(out.iterdir())) == len(jobs))
     starts = [(job, (out / str(number)).stat().st_mtime - began) for number, job in enumerate(jobs)]
     end = max(at + job.seconds for job, at in starts)
-    time.sleep(max(0, began + end + 2 - time.time()))
+    active = ["squeue", "-h", "-o%T"] if name == "slurm" else [proffer, "task", "list", "--state=RUNNING"]
+    wait(f"the last jobs of {name}", 120, lambda: "RUNNING" not in run(*active))
     work = sum(job.cpus * min(job.seconds, max(0, length - at)) for job, at in starts)
     return {
         "bench": "queue",
