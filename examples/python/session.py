@@ -1,7 +1,7 @@
 """A framework's session with the cluster, including leader failover.
 
 A call is retried at the current leader until its outcome is known, and is executed at most once. A lost event stream
-is resumed. docs/framework-in-python.md explains the code.
+is resumed. docs/without-sdk.md explains the code.
 """
 
 import asyncio

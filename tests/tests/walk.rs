@@ -259,7 +259,7 @@ async fn the_python_tutorial_is_as_told() {
     let path = [directory_of("python3").await.expect("it made the venv")];
     let masters = cluster.addresses().join(",");
     let given = [("MASTERS", masters.as_str()), ("PYTHONDONTWRITEBYTECODE", "1")];
-    walk("docs/framework-in-python.md", &dir, &path, &given).await;
+    walk("docs/without-sdk.md", &dir, &path, &given).await;
     ran_on();
     assert_eq!(cluster.end(), Vec::<String>::new());
 }

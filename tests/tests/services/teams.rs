@@ -1,4 +1,4 @@
-//! One team cannot harm another. The teams are those of `docs/secure.md`, set up by its commands.
+//! One team cannot harm another. The teams are those of `docs/access.md`, set up by its commands.
 //!
 //! `PROFFER_TEAM_SEEDS=a..b` runs other histories.
 
@@ -54,7 +54,7 @@ impl Teams {
             line[line.find("pft_").expect(&line)..].split_whitespace().next().expect("a token").to_owned();
         let teams = Self { dev, dir, admin };
 
-        let page = fs::read_to_string(repository("docs/secure.md")).expect("the page");
+        let page = fs::read_to_string(repository("docs/access.md")).expect("the page");
         let block =
             page.split("### Teams").nth(1).and_then(|rest| rest.split("```").nth(1)).expect("the commands");
         good(teams.sh("admin", block.trim_start_matches("sh")).await);

@@ -104,7 +104,7 @@ fn paths(text: &str) -> Vec<&str> {
 const QUOTATIONS: [(&str, &str, &[&str]); 4] = [
     ("docs/python.md", "python", &["examples/python/replicas.py"]),
     ("docs/testing-frameworks.md", "rust", &["crates/testkit/src/tests.rs"]),
-    ("docs/framework-in-python.md", "python", &["examples/python/session.py", "examples/python/batch.py"]),
+    ("docs/without-sdk.md", "python", &["examples/python/session.py", "examples/python/batch.py"]),
     (
         "docs/frameworks.md",
         "rust",
