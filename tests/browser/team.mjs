@@ -103,6 +103,79 @@ async function volumes() {
   assert.equal(await post(other, '/ui/new-volume/create', { name: 'eng/theirs', size: '8MiB' }), 403);
 }
 
+async function jobs() {
+  await page.goto(`${base}/ui/jobs`);
+  await submit('text=New job');
+  await page.fill('#id', 'ads.report');
+  await page.fill('#cmd', 'true');
+  await page.fill('#cron', '30 2 * * * 2090');
+  await shows('.changes', '2090');
+  await judge('job-editor');
+  await submit('text=Save job');
+  await shows('[role=alert]', 'ads');
+  await page.fill('#id', 'eng.report');
+  await submit('text=Save job');
+  await submit('a:text-is("Edit")');
+  await page.fill('#timezone', 'Asia/Tokyo');
+  await submit('text=Continue in JSON');
+  await submit('text=Save job');
+  assert.equal(json('job show eng.report').schedules[0].timezone, 'Asia/Tokyo');
+  await page.dblclick('button[form=run]');
+  await page.waitForURL('**/runs/*');
+  assert.equal(json('job runs eng.report').runs.length, 1);
+  assert.equal((await other.goto(`${base}/ui/job-editor?job=eng.report`)).status(), 404);
+  assert.equal(await post(other, '/ui/job-editor/save', { id: 'eng.report', cmd: 'false' }), 403);
+  cli('job remove --stop eng.report');
+}
+
+async function networks() {
+  await page.goto(`${base}/ui/networks`);
+  await submit('text=New network');
+  await page.fill('#name', 'backend');
+  await page.fill('#roles', 'ads');
+  await submit('text=Create network');
+  await shows('[role=alert]', 'ads');
+  await page.fill('#roles', 'eng');
+  await submit('text=Create network');
+  await page.goto(`${base}/ui/tasks?q=backend`);
+  await submit('.found >> text=eng/backend');
+  await submit('text=New rule');
+  await page.fill('#from', 'nodes');
+  await page.fill('#ports', '8080');
+  await submit('text=Add rule');
+  cli('network allow backend --from nodes --ports 53/udp');
+  await shows('#rules', '53/udp');
+  await judge('network');
+  await submit('tr:has-text("8080") button');
+  await other.goto(`${base}/ui/tasks?q=backend`);
+  assert(!(await other.content()).includes('eng/backend'));
+  for (const action of ['allow', 'deny', 'remove']) {
+    assert.equal(await post(other, `/ui/networks/eng/backend/${action}`, { from: 'nodes', rule: 'nodes' }), 404);
+  }
+  assert.deepEqual(json('network show backend').allow.map(it => it.ports), ['53/udp']);
+  await page.click('#head [popovertarget=remove]');
+  await submit('text=Remove network');
+  await shows('#list', 'No networks');
+}
+
+async function projects() {
+  // Nothing is pulled: there are no instances, and the registry is this cluster's own port.
+  const file = `services: {web: {image: "${new URL(base).host}/none", scale: 0}}`;
+  assert.equal(await post(other, '/ui/compose/deploy', { project: 'eng/shop', file, preview: 'on' }), 403);
+  await page.goto(`${base}/ui/services`);
+  await submit('text=Compose project');
+  await page.fill('#project', 'eng/shop');
+  await page.fill('#file', file);
+  await page.check('#force');
+  await submit('text=Preview changes');
+  await shows('.changes', 'The network shop is created');
+  await judge('compose');
+  await submit('button:text-is("Deploy")');
+  await shows('h1', '/eng/shop');
+  assert.deepEqual(json('network show shop').roles, ['eng']);
+  cli('service remove --recursive eng/shop');
+}
+
 async function output() {
   await page.goto(`${base}/ui/services/eng/api`);
   await shows('#instances', 'eng/api #2');
@@ -226,5 +299,5 @@ async function graphs() {
 writeFileSync('api.sh', '#!/bin/sh\necho "<b>hello"; until [ -e go ]; do sleep 0.2; done; echo later >&2; exec sleep 3600\n');
 cli('service run eng/api --instances 2 --cpus 0.1 --mem 32MiB --file /opt/api=api.sh --wait -- /opt/api');
 cli('package install ./toy --yes');
-for (const part of [secrets, volumes, output, terminal, packages, graphs]) await part();
+for (const part of [secrets, volumes, output, terminal, packages, graphs, jobs, networks, projects]) await part();
 await browser.close();

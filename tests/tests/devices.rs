@@ -248,6 +248,8 @@ async fn an_unhealthy_device_is_not_offered_and_a_hanging_check_blocks_nothing()
     let stays = running(&cluster, 1).await.remove(0);
     write_spec(&verdict, r#"{"name":"a","healthy":true} {"name":"b","healthy":false}"#);
     agent_has(&cluster, 1, "unhealthy").await;
+    let overview = crate::volumes::web::page(&cluster.masters[0].address, "/ui").await;
+    assert!(overview.contains("reports it as unhealthy"), "{overview}");
     good(script(&cluster, &format!("exec {}", stays.task_id), READS_ITS_OWN).await);
     good(cluster.run(LIMIT, &["kill", stays.task_id.as_str()]).await);
     running(&cluster, 0).await;

@@ -130,7 +130,7 @@ async fn pages_name_what_is_wrong_and_what_is_affected() {
     add(&api, json!({"id": "/shop/mailer", "cmd": "true", "instances": 0})).await;
     until("both problems on the overview", LIMIT, async || {
         let html = page(master, "/ui").await;
-        (html.contains("/sick is unhealthy") && html.contains("/trainer is waiting")).then_some(())
+        (html.contains("/sick is unhealthy") && html.contains("/trainer can never fit")).then_some(())
     })
     .await;
     until("the cause of the lock", LIMIT, async || {

@@ -45,7 +45,11 @@ volumes:
 "#;
 
 /// Agents that pull every image from a registry with `lib/box`. `None` if containers cannot run here.
-async fn cluster(test: &str, agents: usize, resources: &'static str) -> Option<(Cluster, Registry)> {
+pub(super) async fn cluster(
+    test: &str,
+    agents: usize,
+    resources: &'static str,
+) -> Option<(Cluster, Registry)> {
     let config = json!({
         "Env": ["PATH=/bin", "PORT=3000"], "Cmd": ["sleep", "3600"],
         "Entrypoint": ["/bin/sh", "-c", "export WRAPPED=wrapped; exec \"$@\"", "-"],
@@ -78,7 +82,7 @@ fn write(cluster: &Cluster, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
-async fn prints(cli: &Cli<'_>, service: &str, expected: &str) {
+pub(super) async fn prints(cli: &Cli<'_>, service: &str, expected: &str) {
     until(&format!("'{expected}' from {service}"), LIMIT, async || {
         let logs = cli.0.run(LIMIT, &["service", "logs", service, "--stream", "stdout"]).await.stdout;
         (logs.trim_end() == expected).then_some(())

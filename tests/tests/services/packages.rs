@@ -208,7 +208,8 @@ async fn an_outdated_form_destroys_nothing() {
     // The new installation's volume has the same name.
     api.ok("POST", PACKAGES, install(json!({}))).await;
     let (second, _) = load().await;
-    assert_eq!(uninstall(&first).await, 412);
+    // An identical form would count as a double click.
+    assert_eq!(submit(master, &first, "uninstall", "name=notes&delete_data=on&again=1").await.0, 412);
     assert_eq!(submit(master, &first, "uninstall", "name=notes").await.0, 412);
     assert_eq!(uninstall(&second.replace("name=\"expect\"", "name=\"other\"")).await, 412);
     let replace = format!("{NOTES}/pods/node/0/replace?delete_data=true&expect={fingerprint}");

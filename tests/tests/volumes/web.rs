@@ -208,7 +208,7 @@ async fn the_dashboard_installs_and_uninstalls_a_package() {
     assert!(!page(master, "/ui/catalog").await.contains(">installed<"));
 
     assert_eq!(install("action=install").await.0, 303);
-    assert_eq!(install("action=install").await.0, 409);
+    assert_eq!(install("action=install&again=1").await.0, 409);
     assert!(page(master, "/ui/catalog?q=redis").await.contains(">installed<"));
     assert!(page(master, "/ui/services").await.contains("href=\"/ui/services/cache\""));
     let installed = until("its volume", LIMIT, async || {

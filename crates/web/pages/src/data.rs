@@ -227,6 +227,12 @@ pub struct Tasks {
     pub found_frameworks: Matches,
     /// Services that match the search.
     pub found_services: Matches,
+    /// Compose projects that match the search, by their groups.
+    pub found_projects: Matches,
+    /// Jobs that match the search.
+    pub found_jobs: Matches,
+    /// Networks that match the search, by the addresses of their pages.
+    pub found_networks: Matches,
 }
 
 /// Search results of one kind.

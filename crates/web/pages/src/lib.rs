@@ -13,6 +13,7 @@ pub mod data;
 mod escape;
 mod events;
 mod floor;
+mod form;
 pub mod format;
 mod frame;
 mod framework;
@@ -55,6 +56,7 @@ pub use agents::agents;
 pub use catalog::{Catalog, InstallForm, catalog, install_form};
 pub use cli::cli;
 pub use events::events;
+pub use form::{Form, FormKind, form};
 pub use framework::framework;
 pub use frameworks::frameworks;
 pub use jobs::{JobPage, Jobs, RunPage, job, job_status, job_url, jobs, run, run_url};
@@ -84,7 +86,7 @@ pub use task::task;
 pub use tasks::tasks;
 pub use terminal::{TERMINAL_POLICY, terminal};
 pub use unsent::{Typed, unsent};
-pub use url::volume as volume_url;
+pub use url::{network as network_url, volume as volume_url};
 pub use volumes::{volume, volumes};
 
 /// The files under `/ui/assets/`: file name, content type, bytes.

@@ -12,11 +12,12 @@ use crate::page::Page;
 struct List<'a> {
     top: Top<'a>,
     networks: &'a [NamedNetwork],
+    q: &'a str,
 }
 
-/// `/ui/networks`.
-pub fn networks(frame: &Frame, networks: &[NamedNetwork]) -> Page {
-    Page::of(&List { top: Top::new(frame, Place::Networks, "Networks"), networks })
+/// `/ui/networks`, with those that match the filter `q`.
+pub fn networks(frame: &Frame, networks: &[NamedNetwork], q: &str) -> Page {
+    Page::of(&List { top: Top::new(frame, Place::Networks, "Networks"), networks, q })
 }
 
 #[derive(Template)]
@@ -25,9 +26,11 @@ struct One<'a> {
     top: Top<'a>,
     data: &'a NetworkDetails,
     check: Option<&'a NetworkCheck>,
+    here: String,
 }
 
 /// `/ui/networks/TEAM/NAME`, and with a test's result `/ui/networks/TEAM/NAME/check`.
 pub fn network(frame: &Frame, data: &NetworkDetails, check: Option<&NetworkCheck>) -> Page {
-    Page::of(&One { top: Top::new(frame, Place::Networks, data.network.name.clone()), data, check })
+    let here = crate::url::network(&data.network.team, &data.network.name);
+    Page::of(&One { top: Top::new(frame, Place::Networks, data.network.name.clone()), data, check, here })
 }

@@ -84,6 +84,9 @@ pub fn tasks(frame: &Frame, data: &Tasks) -> Page {
         roles: choices(roles, &filter.role),
         found: [
             found("Services", &data.found_services, crate::service_url),
+            found("Compose projects", &data.found_projects, crate::service_url),
+            found("Jobs", &data.found_jobs, crate::job_url),
+            found("Networks", &data.found_networks, url::local),
             found("Agents", &data.found_agents, url::agent),
             found("Frameworks", &data.found_frameworks, url::framework),
         ]

@@ -32,7 +32,8 @@ pub(crate) fn agent(id: &str) -> String {
     format!("/ui/agents/{}", segment(id))
 }
 
-pub(crate) fn network(team: &str, name: &str) -> String {
+/// The address of a network's page.
+pub fn network(team: &str, name: &str) -> String {
     format!("/ui/networks/{}/{}", segment(team), segment(name))
 }
 

@@ -2,6 +2,7 @@
 
 use axum::Extension;
 use axum::response::Response;
+use proffer_pages::{Form, FormKind};
 use proffer_types::ErrorReason;
 use proffer_types::command::Rejection;
 use proffer_types::event::Refused;
@@ -12,7 +13,7 @@ use super::problem::Problem;
 use super::query::invalid;
 use super::routes::Call;
 use super::session::{field, lead_to};
-use super::{Fault, ids, orders, packages, pages, scaling, service_actions, volumes};
+use super::{Fault, ids, orders, packages, pages, scaling, service_actions, unsent, volumes};
 
 /// Performs a form's action, and redirects to a page. Each form is one level below its page.
 pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fault> {
@@ -52,6 +53,12 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
         }
         ["secrets", action] => return super::secrets::act(&call, action).await,
         ["new-volume", "create"] => return super::new_volume::create(&call, &registry).await,
+        ["new-network", "create"] => return Box::pin(super::networks::create(&call)).await,
+        ["networks", team, name, action @ ("allow" | "deny" | "remove")] => {
+            return Box::pin(super::networks::act(&call, team, name, action)).await;
+        }
+        ["job-editor", "save"] => return Box::pin(super::job_editor::save(&call)).await,
+        ["compose", "deploy"] => return Box::pin(super::compose::submit(&call, &registry)).await,
         ["roles", "set"] => {
             // The same form can be sent again with other values.
             let key = format!("{path}?{}", String::from_utf8_lossy(body));
@@ -124,4 +131,33 @@ pub(super) fn again(status: u16, page: proffer_pages::Page) -> Response {
         http::StatusCode::from_u16(status).unwrap_or(http::StatusCode::BAD_GATEWAY),
         page.html,
     )
+}
+
+/// A form with the input of its submission.
+pub(super) fn submitted(call: &Call, kind: FormKind) -> Form {
+    Form::new(kind, unsent::typed(call.parts.uri.path(), &call.body))
+}
+
+/// Redirects to the `next` page. Without one, shows the form again with its input and the error.
+pub(super) async fn respond(
+    call: &Call,
+    mut form: Form,
+    next: Result<Option<String>, Fault>,
+) -> Result<Response, Fault> {
+    let status = match next {
+        Ok(Some(page)) => return Ok(lead_to(&page)),
+        Ok(None) => 200,
+        Err(Fault::Problem(problem)) => {
+            form.error = super::service_pages::sentences(&problem);
+            problem.status
+        }
+        Err(other) => return Err(other),
+    };
+    unsent::page(&call.web, &call.connection, status, |frame| proffer_pages::form(frame, &form)).await
+}
+
+/// Lists what is wrong with a definition on its form.
+pub(super) fn refuse(form: &mut Form, problems: Vec<proffer_marathon::Problem>) -> Problem {
+    form.problems = problems.into_iter().map(|it| (it.path, it.message)).collect();
+    Problem::new(422, ErrorReason::InvalidField, "the definition cannot be used")
 }

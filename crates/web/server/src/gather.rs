@@ -153,6 +153,7 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
             href: format!("/ui/agents/{}", agent.id.text(cell(view))),
         });
     }
+    notices.extend(device_notices(view));
     notices.extend(super::volumes::notices(view));
     let failed = recent_failures(view);
     if failed > 0 {
@@ -173,6 +174,29 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
             href: format!("/ui/frameworks/{}", framework.framework_id),
         }
     }));
+    notices
+}
+
+/// The agents with unhealthy GPUs or other unusable devices.
+fn device_notices(view: &View) -> Vec<Notice> {
+    let mut agents = view
+        .registry
+        .agents()
+        .filter(|it| it.is_reachable() && !it.info.conditions.device_problems.is_empty());
+    let notice = |title, text, href| Notice { kind: NoticeKind::Failed, title, text, href };
+    let mut notices = Vec::from_iter(agents.by_ref().take(LOST_MAX).map(|agent| {
+        notice(
+            format!("{} has a problem with GPUs or other devices", agent.info.hostname),
+            agent.info.conditions.device_problems.join("; ") + ".",
+            format!("/ui/agents/{}", agent.id.text(cell(view))),
+        )
+    }));
+    let rest = Vec::from_iter(agents.map(|agent| agent.info.hostname.as_str()));
+    if !rest.is_empty() {
+        let title = format!("Devices have problems on {}", things(rest.len() as u64, "more agent"));
+        let text = format!("See the page of {}.", rest[..rest.len().min(MATCHES_MAX)].join(", "));
+        notices.push(notice(title, text, "/ui/agents?view=table".into()));
+    }
     notices
 }
 
@@ -377,6 +401,9 @@ pub(super) fn tasks(
         found_agents,
         found_frameworks,
         found_services: Matches::default(),
+        found_projects: Matches::default(),
+        found_jobs: Matches::default(),
+        found_networks: Matches::default(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::response::Response;
 use proffer_client::api::Request;
 use proffer_jobs::status::{Explanation, Job, JobDetail, Queued, Run, Status};
-use proffer_pages::data::{Frame, Notice, NoticeKind};
+use proffer_pages::data::{Frame, Matches, Notice, NoticeKind};
 use proffer_pages::{self as html, JobPage, Jobs, Page, RunPage, job_url, run_url};
 use proffer_queries::seen::Seen;
 use proffer_types::{ErrorReason, TaskState};
@@ -19,8 +19,10 @@ use super::service_views::PATIENCE;
 use super::session::{field, lead_to};
 use super::{Connection, Fault, Web, background, gather};
 
-/// Overdue jobs that the overview names.
-const NOTICES_MAX: usize = 4;
+/// Jobs that the overview names.
+const NOTICES_MAX: usize = 6;
+/// How long a failed run needs attention, unless its job is overdue.
+const RECENT_MS: u64 = 24 * 3_600_000;
 
 #[derive(Deserialize)]
 struct JobList {
@@ -33,7 +35,7 @@ struct Queue {
 }
 
 /// The id of a job or a run, if it is exactly one segment of a path in the API.
-fn segment(id: &str) -> Result<&str, Problem> {
+pub(super) fn segment(id: &str) -> Result<&str, Problem> {
     let is_plain = id.starts_with(|c: char| c.is_ascii_alphanumeric())
         && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte));
     is_plain
@@ -62,6 +64,7 @@ pub(super) async fn list(
         true => get::<Queue>(web, connection, "/job-queue").await.map(|it| it.queue).unwrap_or_default(),
         false => Vec::new(),
     };
+    let frame = Frame { may_act: may_act(connection, None), ..frame };
     background::run(move || {
         let mut statuses = BTreeMap::new();
         for job in &jobs {
@@ -166,22 +169,44 @@ pub(super) async fn act(
     Ok(lead_to(&next.unwrap_or_else(|| run_url(id, result["id"].as_str().unwrap_or_default()))))
 }
 
-/// The overdue jobs, for the overview. The notices of services report it if `proffer-services` does not respond.
-pub(super) async fn notices(web: &Web, connection: &Connection) -> Vec<Notice> {
-    let Ok(Ok(list)) = timeout(PATIENCE, Box::pin(get::<JobList>(web, connection, "/jobs"))).await else {
-        return Vec::new();
-    };
+/// The jobs, for pages about something else. The notices of services report it if `proffer-services` does not respond.
+async fn all(web: &Web, connection: &Connection) -> Vec<Job> {
+    let list = timeout(PATIENCE, Box::pin(get::<JobList>(web, connection, "/jobs"))).await;
+    list.ok().and_then(Result::ok).map(|list| list.jobs).unwrap_or_default()
+}
+
+/// The jobs whose id or description contains `q`, which is in lower case. `eng/backup` finds `eng.backup`.
+pub(super) async fn search(web: &Web, connection: &Connection, q: &str) -> Matches {
+    let (all, id) = (if q.is_empty() { Vec::new() } else { all(web, connection).await }, q.replace('/', "."));
+    let found = all.iter().filter(|job| job.id.contains(&id) || job.description.to_lowercase().contains(q));
+    gather::first_matches(found.map(|job| (job.id.clone(), job.id.as_str())))
+}
+
+/// What the overview reports about jobs.
+pub(super) async fn notices(web: &Web, connection: &Connection, now_ms: u64) -> Vec<Notice> {
     let notice = |title, text, href| Notice { kind: NoticeKind::Failed, title, text, href };
-    let overdue = list.jobs.iter().filter(|job| job.overdue).map(|job| {
-        let why = job.last_run.as_ref().and_then(|run| run.message.as_deref()).unwrap_or_default();
-        let text = format!("A scheduled time has passed without a success. {}", html::statement(why));
-        notice(format!("Job {} is overdue", job.id), text, job_url(&job.id))
-    });
-    let mut notices = Vec::from_iter(overdue);
+    let mut notices = Vec::from_iter(all(web, connection).await.iter().filter_map(|job| {
+        let (state, text) = trouble(job, now_ms)?;
+        Some(notice(format!("Job {} {state}", job.id), text, job_url(&job.id)))
+    }));
     if notices.len() > NOTICES_MAX {
-        let title = format!("{} more jobs are overdue", notices.len() - NOTICES_MAX + 1);
+        let title = format!("{} more jobs need attention", notices.len() - NOTICES_MAX + 1);
         notices.truncate(NOTICES_MAX - 1);
-        notices.push(notice(title, "The list of jobs shows them.".into(), "/ui/jobs?q=overdue".into()));
+        notices.push(notice(title, "The list of jobs shows them.".into(), "/ui/jobs".into()));
     }
     notices
+}
+
+/// What is wrong with a job, and the cause.
+fn trouble(job: &Job, now_ms: u64) -> Option<(&'static str, String)> {
+    if let Some(why) = &job.misfit {
+        return Some(("can never fit", format!("{why}.")));
+    }
+    let last = job.last_run.as_ref();
+    let why = html::statement(last.and_then(|run| run.message.as_deref()).unwrap_or_default());
+    if job.overdue {
+        return Some(("is overdue", format!("A scheduled time has passed without a success. {why}")));
+    }
+    let failed_at = last.filter(|run| run.status == Status::Failed)?.completed_at.as_deref()?;
+    (now_ms < proffer_records::text::parse_time(failed_at)? + RECENT_MS).then_some(("has failed", why))
 }

@@ -5,6 +5,7 @@
 
 mod api;
 mod background;
+mod compose;
 mod events;
 mod forms;
 mod forward;
@@ -12,12 +13,14 @@ mod gather;
 mod guard;
 mod history;
 mod ids;
+mod job_editor;
 mod job_pages;
 mod live;
 mod master;
 mod merged_logs;
 mod networks;
 mod new_volume;
+mod once;
 mod openapi;
 mod orders;
 mod package_change;
@@ -104,6 +107,7 @@ pub struct Web {
     open: live::Open,
     usage: usage::Recorder,
     terminals: terminal::Sessions,
+    submissions: once::Submissions,
 }
 
 /// Why a request is not answered as asked.
@@ -148,6 +152,7 @@ impl Web {
             open: live::Open::default(),
             usage: usage::Recorder::default(),
             terminals: terminal::Sessions::default(),
+            submissions: once::Submissions::default(),
         }
     }
 
@@ -269,7 +274,9 @@ impl Web {
         };
         let most = match parts.uri.path() {
             "/api/v1/tasks" | "/ui/secrets/put" => TASK_BYTES_MAX,
-            service_editor::SAVE => service_editor::FORM_BYTES_MAX,
+            service_editor::SAVE | "/ui/job-editor/save" | "/ui/compose/deploy" => {
+                service_editor::FORM_BYTES_MAX
+            }
             session::SIGN_IN if signs_in => unsent::BYTES_MAX + BODY_BYTES_MAX,
             _ => BODY_BYTES_MAX,
         };
@@ -286,13 +293,13 @@ impl Web {
         let routed = match caller {
             Ok(caller) if signs_in => session::sign_in(self, caller, parts, &body).await,
             Ok(caller) => {
-                routes::serve(Call {
+                let call = Call {
                     web: self.clone(),
                     connection: caller.clone(),
                     parts: parts.clone(),
                     body: body.clone(),
-                })
-                .await
+                };
+                if is_form { Box::pin(once::serve(call)).await } else { routes::serve(call).await }
             }
             Err(fault) => Err(fault),
         };

@@ -100,7 +100,7 @@ pub(super) async fn serve(
         task: query.text("task").map(str::to_owned),
         sender,
     };
-    if reader.is_of_services() {
+    if reader.is_polled() {
         // The reader has probably just submitted a form, and must not get a rendering from before it.
         *reader.slot.lock().await = None;
     }
@@ -135,8 +135,11 @@ impl Reader {
         self.address.starts_with("/ui/tasks/") || self.address.starts_with("/ui/agents/")
     }
 
-    fn is_of_services(&self) -> bool {
-        ["/ui/services", "/ui/deployments", "/ui/jobs"].iter().any(|top| self.address.starts_with(top))
+    /// Whether the page can change without an event of the masters.
+    fn is_polled(&self) -> bool {
+        ["/ui/services", "/ui/deployments", "/ui/jobs", "/ui/networks"]
+            .iter()
+            .any(|top| self.address.starts_with(top))
     }
 
     /// How long a rendered page serves all who have it open.
@@ -179,7 +182,7 @@ impl Reader {
             if !send(&self.sender, text).await? {
                 return Some(());
             }
-            let patience = match self.is_of_services() {
+            let patience = match self.is_polled() {
                 true => SERVICES,
                 false if self.is_measured() => MEASURE,
                 false => BEAT,
@@ -248,6 +251,8 @@ impl Reader {
             limit: 0,
             follow: true,
             max_age_ms: 0,
+            times: false,
+            since_ms: 0,
         };
         Some(self.web.admin().read_logs(api::request(request, &self.connection)).await.ok()?.into_inner())
     }

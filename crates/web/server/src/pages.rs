@@ -9,11 +9,11 @@ use http::{StatusCode, header};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use proffer_broker::Standing;
 use proffer_pages as html;
-use proffer_pages::Page;
 use proffer_pages::data::{
     AgentPage, Events, FILES_MAX, File, Frame, FrameworkPage, Output, Problem as Shown, TaskFilter, TaskPage,
     Usage, VolumeFilter,
 };
+use proffer_pages::{FormKind, Page};
 use proffer_records as view;
 use proffer_records::Explanation;
 use proffer_types::{
@@ -31,8 +31,8 @@ use super::problem::Problem;
 use super::query::{Query, integer, invalid, text};
 use super::routes::Call;
 use super::{
-    Fault, Web, api, background, events, gather, ids, job_pages, packages, service_actions, service_editor,
-    service_pages, service_views, session, sort, volumes,
+    Fault, Web, api, background, events, gather, ids, job_pages, networks, packages, service_actions,
+    service_editor, service_pages, service_views, session, sort, volumes,
 };
 use proffer_queries::View;
 use proffer_queries::events::Cursor;
@@ -54,7 +54,7 @@ const AGENT_PATIENCE: Duration = Duration::from_millis(1_500);
 const MEASURED_OVER: Duration = Duration::from_millis(100);
 
 /// Every parameter that a page may have, besides `page`.
-const PARAMS: [&str; 17] = [
+const PARAMS: [&str; 18] = [
     "q",
     "framework",
     "role",
@@ -72,6 +72,7 @@ const PARAMS: [&str; 17] = [
     "to",
     "task",
     "sort",
+    "job",
 ];
 
 /// Serves a page.
@@ -214,11 +215,24 @@ pub(super) async fn render(
                 state: given("state"),
             };
             // The matches are not a live part.
-            let found_services =
-                service_views::search(web, connection, if live { "" } else { &filter.q }).await;
+            let q = if live { String::new() } else { filter.q.trim().to_lowercase() };
+            let ((found_services, found_projects), found_jobs) = tokio::join!(
+                service_views::search(web, connection, &q),
+                job_pages::search(web, connection, &q)
+            );
             background::run(move || {
                 let tasks = gather::tasks(&view, filter, &frame.sort, page, link);
-                html::tasks(&frame, &html::data::Tasks { found_services, ..tasks })
+                let found_networks = networks::search(&view.registry, &q);
+                html::tasks(
+                    &frame,
+                    &html::data::Tasks {
+                        found_services,
+                        found_projects,
+                        found_jobs,
+                        found_networks,
+                        ..tasks
+                    },
+                )
             })
             .await
         }
@@ -256,6 +270,16 @@ pub(super) async fn render(
             let asked = job_pages::RunQuery { job, run, task: given("task"), log: given("log"), live };
             or_notice(Box::pin(job_pages::run(web, connection, frame, &view.registry, asked)).await, live)
         }
+        ["networks"] => {
+            let q = given("q");
+            background::run(move || networks::list_page(frame, &view.registry, &q)).await
+        }
+        ["networks", team, name, rest @ ..] if matches!(rest, [] | ["check"]) => {
+            let named = (format!("{team}/{name}"), gather::cell(&view));
+            // The result of a check is not a live part.
+            let page = networks::page(web, connection, frame, named, !rest.is_empty() && !live);
+            or_notice(Box::pin(page).await, live)
+        }
         ["service-logs"] => {
             Box::pin(super::merged_logs::page(
                 web,
@@ -277,13 +301,18 @@ pub(super) async fn render(
         ["secrets"] | ["secrets", "put" | "delete"] => {
             super::secrets::page(web, connection, fixed(frame)).await
         }
-        ["networks"] => {
-            let rows = view.registry.network_rows().into_iter().map(|(_, row)| row.into());
-            Ok(html::networks(&fixed(frame), &rows.collect::<Vec<_>>()))
+        ["new-network"] | ["new-network", "create"] => {
+            Ok(networks::form_page(fixed(frame), &view.registry, FormKind::Network))
         }
-        ["networks", team, name, rest @ ..] if matches!(rest, [] | ["check"]) => {
-            let named = (format!("{team}/{name}"), gather::cell(&view));
-            Box::pin(super::networks::page(web, connection, fixed(frame), named, !rest.is_empty())).await
+        &["networks", team, name, "allow"] => {
+            let kind = FormKind::Rule { team: team.into(), name: name.into() };
+            Ok(networks::form_page(fixed(frame), &view.registry, kind))
+        }
+        ["job-editor"] | ["job-editor", "save"] => {
+            Box::pin(super::job_editor::page(web, connection, fixed(frame), &given("job"))).await
+        }
+        ["compose"] | ["compose", "deploy"] => {
+            Ok(super::compose::page(fixed(frame), connection, &given("group")))
         }
         ["new-volume"] | ["new-volume", "create"] => {
             Ok(super::new_volume::page(fixed(frame), connection, &Default::default()))
@@ -428,7 +457,7 @@ async fn overview(web: &Web, connection: &Connection, frame: Frame, view: View) 
     }
     let (services, jobs) = tokio::join!(
         service_views::notices(web, connection, frame.now_ms),
-        job_pages::notices(web, connection)
+        job_pages::notices(web, connection, frame.now_ms)
     );
     let history = web.history.clone();
     background::run(move || {
@@ -657,6 +686,8 @@ impl Web {
             limit: 0,
             follow: false,
             max_age_ms: 0,
+            times: false,
+            since_ms: 0,
         };
         let read = async {
             let mut pieces = self.admin().read_logs(api::request(request, connection)).await?.into_inner();

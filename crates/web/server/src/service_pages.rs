@@ -187,7 +187,8 @@ pub(super) async fn list(
         Err(other) => return Err(other),
     };
     all.retain(|service| service.id.strip_prefix(&group).is_some_and(|rest| rest.starts_with('/')));
-    if all.is_empty() && problem.is_empty() && !group.is_empty() {
+    // A project that starts with a job has no services yet.
+    if all.is_empty() && project.is_none() && problem.is_empty() && !group.is_empty() {
         return Err(unknown_service().into());
     }
     let mut actions = Vec::new();

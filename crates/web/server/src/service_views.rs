@@ -1,5 +1,6 @@
 //! Services on other pages than their own: deployments, versions, the overview and the search.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use proffer_marathon::Version;
@@ -75,13 +76,15 @@ async fn all(web: &Web, connection: &Connection) -> Result<Vec<Service>, String>
     }
 }
 
-/// The services whose id contains `q`.
-pub(super) async fn search(web: &Web, connection: &Connection, q: &str) -> Matches {
-    let wanted = q.trim().to_lowercase();
-    let all = if wanted.is_empty() { Vec::new() } else { all(web, connection).await.unwrap_or_default() };
-    gather::first_matches(
-        all.iter().filter(|it| it.id.contains(&wanted)).map(|it| (it.id.clone(), it.id.as_str())),
-    )
+/// The services and the Compose projects whose id contains `q`, which is in lower case.
+pub(super) async fn search(web: &Web, connection: &Connection, q: &str) -> (Matches, Matches) {
+    let all = if q.is_empty() { Vec::new() } else { all(web, connection).await.unwrap_or_default() };
+    let matches = |ids: BTreeSet<&str>| {
+        gather::first_matches(ids.into_iter().filter(|id| id.contains(q)).map(|id| (id.to_owned(), id)))
+    };
+    let projects =
+        all.iter().filter(|it| it.part_of.is_some()).filter_map(|it| Some(it.id.rsplit_once('/')?.0));
+    (matches(all.iter().map(|it| it.id.as_str()).collect()), matches(projects.collect()))
 }
 
 /// What the overview reports about services, failures first.
@@ -104,6 +107,7 @@ fn notice(service: &Service, now_ms: u64) -> Option<Notice> {
     let is_short = service.healthy < service.instances;
     let is_slow = service.version.parse::<Version>().is_ok_and(|version| version.0 + SLOW_MS < now_ms);
     let (kind, state) = match service.status {
+        _ if service.never_fits => (NoticeKind::Failed, "can never fit"),
         Status::Delayed => (NoticeKind::Failed, "is failing"),
         _ if service.unhealthy > 0 => (NoticeKind::Failed, "is unhealthy"),
         Status::Waiting => (NoticeKind::Waits, "is waiting"),

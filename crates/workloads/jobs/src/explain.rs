@@ -14,6 +14,10 @@ pub fn fit_warning(definition: &Definition, cluster: &Cluster) -> Option<String>
     let mut fit = definition.fit()?;
     // A volume that was just created is not listed yet.
     fit.mounts_of = None;
+    // The list of jobs checks each active one, so the usual case must not visit all agents.
+    if together == 1 && cluster.agents().any(|agent| fit.lacks(agent, &agent.total).is_empty()) {
+        return None;
+    }
     fit.ever(&definition.job.id, together.into(), cluster).err()
 }
 

@@ -34,7 +34,10 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-records", "types wire"),
     ("proffer-pages", "types packages records marathon jobs"),
     ("proffer-queries", "types wire registry broker records pages"),
-    ("proffer-web", "types packages support wire identity broker client records pages marathon jobs queries"),
+    (
+        "proffer-web",
+        "types packages support wire identity broker client records pages marathon jobs compose queries",
+    ),
     ("proffer-mesos", "types wire mesos-wire registry queries web"),
     ("proffer-services", "types wire client marathon cluster deployments packages jobs compose support"),
     ("proffer-cli", "types support identity client records marathon packages jobs compose"),

@@ -19,17 +19,17 @@ const DETAILED_MAX: usize = 50;
 /// A field's path, and its values before and after; empty if it is not set.
 type Row = (String, String, String);
 
-pub(super) struct Changes {
-    pub(super) items: Vec<Item>,
-    pub(super) notes: Vec<String>,
+pub(crate) struct Changes {
+    pub(crate) items: Vec<Item>,
+    pub(crate) notes: Vec<String>,
 }
 
-pub(super) struct Item {
-    pub(super) id: String,
-    pub(super) summary: String,
-    pub(super) creates: bool,
-    pub(super) removes: bool,
-    pub(super) fields: Vec<Row>,
+pub(crate) struct Item {
+    pub(crate) id: String,
+    pub(crate) summary: String,
+    pub(crate) creates: bool,
+    pub(crate) removes: bool,
+    pub(crate) fields: Vec<Row>,
 }
 
 fn rows(fields: &[Field]) -> Vec<Row> {
@@ -42,7 +42,7 @@ fn rows(fields: &[Field]) -> Vec<Row> {
 }
 
 impl Changes {
-    pub(super) fn new(preview: &Preview) -> Self {
+    pub(crate) fn new(preview: &Preview) -> Self {
         let services = preview.services.iter().map(|service| ("", service));
         let all = services.chain(preview.groups.iter().map(|group| ("The group ", group)));
         let item = |(index, (kind, effect)): (usize, (&str, &Effect))| Item {

@@ -1,7 +1,7 @@
 //! The pages of services: their list, one service, and the editor of definitions.
 
 mod action;
-mod changes;
+pub(crate) mod changes;
 mod deployments;
 mod detail;
 mod editor;

@@ -174,6 +174,9 @@ impl Default for Data {
                 found_agents: Matches { first: vec![("agt_7f3a_c".into(), "r2-node05".into())], total: 3 },
                 found_frameworks: Matches::default(),
                 found_services: Matches::default(),
+                found_projects: Matches::default(),
+                found_jobs: Matches::default(),
+                found_networks: Matches::default(),
             },
             task: TaskPage {
                 may_enter: true,
@@ -354,6 +357,7 @@ pub(crate) fn pages(data: &Data) -> Vec<(&'static str, Page)> {
     all.extend(crate::services::all(frame, &data.service));
     all.extend(crate::jobs::all(frame, &data.job));
     all.extend(volumes::all(frame, &data.volumes));
+    all.extend(crate::forms::all(frame, &data.network.0.network.name));
     all.extend(crate::networks::all(frame, &data.network));
     all.extend(crate::packages::all(frame, &data.package));
     all.extend(crate::tools::all(data));

@@ -3,6 +3,7 @@
 mod cluster;
 mod content;
 mod data;
+mod forms;
 mod hostile;
 mod jobs;
 mod markup;

@@ -102,6 +102,8 @@ fn live_parts_are_the_elements_with_their_ids() {
             "volumes" | "volumes-none" => &["head", "picks", "volumes", "reservations"],
             "volume" => &["head", "notice", "usage", "users", "facts"],
             "package" => &["head", "notice", "pods", "open", "uninstall-volumes"],
+            "networks" | "networks-none" => &["list"],
+            "network" => &["head", "notice", "rules", "tasks", "agents"],
             "masters" => &["log-reel"],
             "services" | "services-none" | "services-down" => &["head", "services"],
             "service" | "service-bare" => {
