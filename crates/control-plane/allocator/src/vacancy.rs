@@ -17,10 +17,32 @@ pub(crate) struct Vacancy {
 impl Allocator {
     pub(crate) fn vacate(&mut self, at: u32, grant: &Grant) {
         let (owner, until_ms) = ((grant.framework, grant.role.clone()), self.now_ms + KEPT_MS);
+        if self.are_vacancies_over_limit(&owner) {
+            return;
+        }
         let resources = scalars(&grant.resources);
         self.count_vacant(&owner, &resources, Quantities::saturating_add);
         self.agent_mut(at).vacancies.push(Vacancy { owner, resources, until_ms });
         self.wheel.entry(until_ms).or_default().insert(at);
+    }
+
+    /// Short-lived instances that move from agent to agent would otherwise keep many times their role's limit idle.
+    fn are_vacancies_over_limit(&self, owner: &(FrameworkId, Role)) -> bool {
+        if self.ledger.is_empty() || self.vacant.is_empty() {
+            return false;
+        }
+        let account = self.clients.iter().flatten().find(|it| it.is(owner)).and_then(|it| it.account);
+        for (scope, left) in self.ledger.scopes(account) {
+            let within = self
+                .vacant
+                .iter()
+                .filter(|((_, role), _)| scope.is_some() && self.ledger.is_in_scope(scope, role, account));
+            let kept = within.fold(Quantities::default(), |sum, (_, more)| sum.saturating_add(more));
+            if self.ledger.amounts(&kept).into_iter().zip(left).any(|(kept, left)| kept > left) {
+                return true;
+            }
+        }
+        false
     }
 
     /// The newest are used first, so that one without a successor expires even while others come and go.

@@ -146,7 +146,7 @@ impl Holds {
     fn expire(&mut self, hold: &Hold, now_ms: u64) -> bool {
         let key = (hold.client, hold.tag);
         let first_ms = self.expired.get(&key).map_or(hold.since_ms, |it| it.first_ms);
-        let is_expired = hold.purpose == Purpose::Batch
+        let is_expired = hold.rank == Purpose::Batch
             && hold.start_ms == NEVER
             && now_ms - hold.since_ms >= PATIENCE_MS.max(2 * (hold.since_ms - first_ms));
         if is_expired {

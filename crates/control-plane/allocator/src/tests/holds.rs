@@ -391,6 +391,24 @@ fn a_service_keeps_its_room_through_a_long_delay_but_not_after_its_removal() {
 }
 
 #[test]
+fn vacancies_are_bounded_by_their_roles_limit() {
+    let mut world = World::new(&["cpus:1"; 8]);
+    world.quota("a", "", "cpus:1", true);
+    for n in 0..8 {
+        world.tell(Event::Vacated(Grant {
+            framework: framework(0),
+            role: role("a"),
+            agent: agent(n),
+            resources: r("cpus:1"),
+            allotment: None,
+        }));
+    }
+    world.submit("b", "cpus:1", 8, 5);
+    world.settle();
+    assert_eq!(world.cpus("b"), 6);
+}
+
+#[test]
 fn a_hold_yields_to_a_guarantee_and_to_trusted_services_only() {
     for (is_trusted, guarantee, expected) in
         [(false, "", 0), (false, "gpus:1", 0), (false, "cpus:1", 1), (true, "", 2)]
