@@ -172,6 +172,7 @@ impl Jobs {
         let mut entry = entry.clone();
         let run = entry.create(Cause { started_by: author, scheduled: None }, now);
         run.env = env;
+        run.repeats_ms = earlier.and_then(|it| it.scheduled_ms.or(it.repeats_ms));
         run.succeeded =
             earlier.filter(|it| !it.layout.is_gang()).map(|it| it.succeeded.clone()).unwrap_or_default();
         Ok(entry)

@@ -237,7 +237,12 @@ fn variables(
         ("PROFFER_RUN_ID", name.run.to_string()),
         ("PROFFER_ATTEMPT", name.attempt.to_string()),
     ];
-    env.extend(want.run.scheduled_ms.map(|time| ("PROFFER_SCHEDULED_TIME", cron::rfc3339(time))));
+    env.extend(
+        want.run
+            .scheduled_ms
+            .or(want.run.repeats_ms)
+            .map(|time| ("PROFFER_SCHEDULED_TIME", cron::rfc3339(time))),
+    );
     let Some(port) = port else { return env };
     let (rank, size) = (name.index.to_string(), hosts.len().to_string());
     env.extend([

@@ -31,6 +31,9 @@ pub struct Run {
     pub started_by: String,
     pub created_ms: u64,
     pub scheduled_ms: Option<u64>,
+    /// The scheduled time of the run whose failed indexes it repeats.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) repeats_ms: Option<u64>,
     /// The run fails if no task has started by then.
     pub(crate) start_by_ms: Option<u64>,
     pub(crate) started_ms: Option<u64>,

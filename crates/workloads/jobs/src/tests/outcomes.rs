@@ -52,6 +52,19 @@ fn a_gang_is_retried_without_an_unreachable_member_unless_all_are_cut_off() {
 }
 
 #[test]
+fn a_repeated_run_keeps_its_scheduled_time() {
+    let mut world = World::new(1);
+    world.define(&job("a", "1 1", &json!({"schedules": every("1 * * * *", "ALLOW")}))).unwrap();
+    world.run_for(90);
+    world.start_with("a", Start { failed: true, ..Start::default() }).unwrap();
+    world.run_for(5);
+    assert_eq!(
+        Vec::from_iter(world.started.iter().map(|it| &it.env["PROFFER_SCHEDULED_TIME"][11..16])),
+        ["10:01"; 2]
+    );
+}
+
+#[test]
 fn an_array_stops_at_its_cap_and_continues_with_what_is_left() {
     let (mut world, again) = (World::new(1), || Start { failed: true, ..Start::default() });
     world.submit("a", "1 3", "ARRAY=5 MAX_FAILURES=1");
