@@ -360,6 +360,7 @@ impl Effects {
             logs_dir: logs.dir().map(Path::to_owned),
             logs,
             sandbox: self.containerizer.sandbox_dir(container),
+            mounts: data::mounts_in_sandbox(core, container),
             wakers: self.wakers.clone(),
             images: self.makers.images(),
             volumes: self.makers.volumes.clone(),

@@ -389,6 +389,8 @@ async fn real_tasks_outlive_the_daemon(isolation: &str) {
         limit: 6,
         follow: true,
         max_age_ms: 0,
+        times: false,
+        since_ms: 0,
         ask: None,
     };
     let chunks = master.data([1; 16], request).await;

@@ -386,6 +386,8 @@ async fn output_is_brought_by_ticket() {
         limit: 0,
         follow: true,
         max_age_ms: 0,
+        times: false,
+        since_ms: 0,
         ask: None,
     };
     master.send(5, vec![open(1)]).await;

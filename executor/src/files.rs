@@ -13,10 +13,12 @@ use nix::sys::stat::Mode;
 
 use crate::pump::BUFFER_BYTES;
 use crate::pump_protocol::{Rotation, Which};
-use crate::times::Times;
+use crate::times;
 
 /// However small the pieces are that losses cut a stream into, no more files than this.
 const FILES_MAX: usize = 64;
+/// A file of times may grow to this size even beside smaller files of output.
+const TIMES_BYTES_MIN: u64 = 1 << 20;
 
 /// What became of bytes that were to be kept.
 pub(crate) enum Kept {
@@ -42,7 +44,6 @@ pub(crate) struct Files {
     /// The offset of the next byte.
     offset: u64,
     splice: bool,
-    times: Times,
 }
 
 /// Whether the files that are there are known.
@@ -55,9 +56,14 @@ enum Found {
     Known,
 }
 
+#[derive(Default)]
 struct Piece {
     start: u64,
     length: u64,
+    /// The time of its last write.
+    written_ms: u64,
+    /// Whether its times take as much room as a full file, which very short writes can cause.
+    is_full: bool,
 }
 
 impl Piece {
@@ -71,17 +77,7 @@ impl Files {
     /// next byte.
     pub(crate) fn new(which: Which, rotation: Rotation, dir: Rc<OwnedFd>, offset: u64, new: bool) -> Self {
         let found = if new { Found::New } else { Found::Unknown };
-        Files {
-            which,
-            rotation,
-            dir,
-            file: None,
-            pieces: VecDeque::new(),
-            found,
-            offset,
-            splice: true,
-            times: Times::default(),
-        }
+        Files { which, rotation, dir, file: None, pieces: VecDeque::new(), found, offset, splice: true }
     }
 
     /// Finds out what is there: before that nothing may be written, or it would be over something else.
@@ -91,7 +87,7 @@ impl Files {
             match self.open_file(self.offset, OFlag::O_EXCL) {
                 Ok(file) => {
                     self.file = Some(file);
-                    self.pieces.push_back(Piece { start: self.offset, length: 0 });
+                    self.pieces.push_back(Piece { start: self.offset, length: 0, ..Piece::default() });
                     self.found = Found::Known;
                 }
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -139,12 +135,20 @@ impl Files {
             return Kept::Lost(0);
         }
         let newest = self.pieces.back().filter(|newest| newest.end() == self.offset);
-        let fits = newest.is_some_and(|newest| newest.length < self.rotation.file_bytes);
+        let fits = newest.is_some_and(|newest| newest.length < self.rotation.file_bytes && !newest.is_full);
         if (!fits || self.file.is_none()) && self.begin().is_err() {
             return Kept::Lost(0);
         }
         let (Some(file), Some(newest)) = (&self.file, self.pieces.back_mut()) else { return Kept::Lost(0) };
         let room = room.min(self.rotation.file_bytes - newest.length);
+        // First, so that a reader never finds output without its time.
+        let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        if std::mem::replace(&mut newest.written_ms, now_ms) != now_ms {
+            let size =
+                times::append(&self.dir, &times::file_name(self.which, newest.start), now_ms, self.offset);
+            newest.is_full =
+                newest.length > 0 && size.is_ok_and(|it| it >= self.rotation.file_bytes.max(TIMES_BYTES_MIN));
+        }
         let mut kept = Kept::Ended;
         if self.splice {
             kept = match splice(pipe, file, newest.length, room) {
@@ -162,8 +166,6 @@ impl Files {
             kept = copy(pipe, file, newest.length, room);
         }
         if let Kept::Bytes(bytes @ 1..) = kept {
-            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-            self.times.note(&self.dir, self.which, self.offset, now_ms);
             newest.length += bytes;
             self.offset += bytes;
         }
@@ -179,7 +181,7 @@ impl Files {
             self.remove(&empty);
         }
         if self.pieces.back().is_none_or(|newest| newest.start != start) {
-            self.pieces.push_back(Piece { start, length: 0 });
+            self.pieces.push_back(Piece { start, length: 0, ..Piece::default() });
         }
         self.forget_old();
         Ok(())
@@ -190,7 +192,12 @@ impl Files {
         let most = u64::from(self.rotation.files.saturating_sub(1)).saturating_mul(self.rotation.file_bytes);
         loop {
             let count = self.pieces.len();
-            let older: u64 = self.pieces.iter().take(count.saturating_sub(1)).map(|piece| piece.length).sum();
+            let older: u64 = self
+                .pieces
+                .iter()
+                .take(count.saturating_sub(1))
+                .map(|piece| if piece.is_full { self.rotation.file_bytes } else { piece.length })
+                .sum();
             let many = count > FILES_MAX.max(self.rotation.files as usize);
             if count < 2 || (older <= most && !many) {
                 return;
@@ -202,8 +209,9 @@ impl Files {
     }
 
     fn remove(&self, piece: &Piece) {
-        let name = self.file_name(piece.start);
-        let _ = nix::unistd::unlinkat(&*self.dir, name.as_str(), nix::unistd::UnlinkatFlags::NoRemoveDir);
+        for name in [self.file_name(piece.start), times::file_name(self.which, piece.start)] {
+            let _ = nix::unistd::unlinkat(&*self.dir, name.as_str(), nix::unistd::UnlinkatFlags::NoRemoveDir);
+        }
     }
 
     fn open_file(&self, start: u64, flags: OFlag) -> io::Result<File> {
@@ -254,7 +262,7 @@ fn existing(dir: &OwnedFd, stream: &str) -> io::Result<VecDeque<Piece>> {
         let start = name.strip_prefix(stream).and_then(|rest| rest.strip_prefix('.'));
         let Some(start) = start.and_then(|start| start.parse::<u64>().ok()) else { continue };
         let stat = nix::sys::stat::fstatat(dir, &*name, nix::fcntl::AtFlags::AT_SYMLINK_NOFOLLOW)?;
-        pieces.push(Piece { start, length: stat.st_size.max(0) as u64 });
+        pieces.push(Piece { start, length: stat.st_size.max(0) as u64, ..Piece::default() });
     }
     pieces.sort_unstable_by_key(|piece| piece.start);
     Ok(pieces.into())

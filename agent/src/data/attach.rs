@@ -88,7 +88,7 @@ async fn show<L: Logs>(
 ) -> Result<Option<String>, Gone> {
     let unread = OnceLock::new();
     let offset = i64::try_from(from).unwrap_or(i64::MAX);
-    let range = LogRange { stream, offset, limit: 0, follow: true, max_age_ms: 0 };
+    let range = LogRange { stream, offset, limit: 0, follow: true, max_age_ms: 0, times: false, since_ms: 0 };
     logs::copy_as(logs, range, wake, outbound, |chunk| {
         if let Some(error) = chunk.error {
             let _ = unread.set(error);

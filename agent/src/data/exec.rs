@@ -51,6 +51,12 @@ pub(super) async fn run(
         Ok(command) => command,
         Err(error) => return outbound.refuse(error.into()).await,
     };
+    if let Ok(port @ 1..) = u16::try_from(start.port) {
+        return match super::enter(wishes, launch).await {
+            Ok(inside) => forward(inside, port, outbound, requests).await,
+            Err(refusal) => outbound.refuse(refusal).await,
+        };
+    }
     let (events_in, mut events) = mpsc::unbounded_channel();
     let (reply, named) = oneshot::channel();
     wishes.send(Wish::Exec { launch, command, events: events_in, reply }).await.map_err(|_| Gone)?;
@@ -82,6 +88,32 @@ pub(super) async fn run(
     let how = converse(ends, &program, &mut events, outbound, requests).await?;
     program.ended = true;
     end(how, outbound).await
+}
+
+/// Relays a connection to a port until the server closes it or the operator is gone.
+async fn forward(
+    inside: proffer_containerizer::Inside,
+    port: u16,
+    outbound: &Outbound,
+    requests: &mut Streaming<DataRequest>,
+) -> Result<(), Gone> {
+    let halves = super::blocking(move || super::forward::connect(&inside, port)).await.and_then(|socket| {
+        Ok((typed_on(socket.try_clone()?.into())?, Receiver::from_owned_fd_unchecked(socket.into())?))
+    });
+    let (to, from) = match halves {
+        Ok(halves) => halves,
+        Err(error) => {
+            let message = format!("cannot connect to port {port}: {error}");
+            return end(Some(ExecEvent::Failed { message, exit_code: Some(1) }), outbound).await;
+        }
+    };
+    tell(outbound, Told::Started(admin::ExecStarted {})).await?;
+    tokio::select! {
+        copied = copy(from, outbound, Told::Stdout, watch::channel(None).1) => copied?,
+        gone = listen(to, None, None, outbound, requests) => return Err(gone),
+        () = outbound.closed() => return Err(Gone),
+    }
+    end(Some(ExecEvent::Exited { exit_code: Some(0), signal: None }), outbound).await
 }
 
 /// A program that was started, and is ended with this.
@@ -174,7 +206,7 @@ async fn converse(
     };
     let mut output = Box::pin(output);
     let mut told = false;
-    let mut input = Box::pin(listen(stdin, terminal, program, outbound, requests));
+    let mut input = Box::pin(listen(stdin, terminal, Some(program), outbound, requests));
     let how = loop {
         tokio::select! {
             event = events.recv() => break event,
@@ -218,6 +250,13 @@ async fn copy(
             Some((_, until)) => timeout_at(until, from.read_buf(&mut piece)).await.unwrap_or(Ok(0)),
         };
         match read {
+            // Of a forwarded port. Its client must not take this for the end of the data.
+            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => {
+                return outbound
+                    .refuse(Refusal::new(ErrorReason::IoError, "the task has reset the connection"))
+                    .await
+                    .and(Err(Gone));
+            }
             // The other side of a terminal that nobody has open says EIO.
             Ok(0) | Err(_) => return Ok(()),
             Ok(bytes) => {
@@ -240,7 +279,7 @@ fn unread(from: &Receiver) -> usize {
 async fn listen(
     stdin: Sender,
     terminal: Option<OwnedFd>,
-    program: &Program,
+    program: Option<&Program>,
     outbound: &Outbound,
     requests: &mut Streaming<DataRequest>,
 ) -> Gone {
@@ -266,7 +305,9 @@ async fn listen(
                     Said::InputEnd(_) if terminal.is_none() => input.end(),
                     Said::Resize(size) => set_size(terminal.as_ref(), &size),
                     Said::Signal(signal) if (1..=SIGNAL_MAX).contains(&signal) => {
-                        program.signal(signal).await;
+                        if let Some(program) = program {
+                            program.signal(signal).await;
+                        }
                     }
                     _ => {}
                 },
@@ -321,8 +362,9 @@ impl Input {
     }
 
     fn close_if_done(&mut self) {
-        if self.ends && self.pieces.is_empty() {
-            self.to = None;
+        if let Some(to) = self.to.take_if(|_| self.ends && self.pieces.is_empty()) {
+            // A socket stays open through its reading half. For a pipe this does nothing.
+            _ = rustix::net::shutdown(&to, rustix::net::Shutdown::Write);
         }
     }
 

@@ -1,6 +1,6 @@
 //! What data connections ask of the driver.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use proffer_containerizer::{Containerizer, ExecSpec};
 use proffer_types::LaunchId;
@@ -27,6 +27,15 @@ pub(crate) fn place_of(core: &Core, launch: LaunchId) -> LaunchId {
     }
 }
 
+/// On the node, these paths lead to the empty directories beneath the volumes.
+pub(crate) fn mounts_in_sandbox(core: &Core, launch: LaunchId) -> Vec<PathBuf> {
+    let Some(order) = core.launch(launch).and_then(|held| held.order) else { return Vec::new() };
+    let (container, sandbox) = (&order.spec.container, Path::new(proffer_types::container::SANDBOX_DIR));
+    let paths =
+        container.volumes.iter().map(|it| &it.path).chain(container.persistent.iter().map(|it| &it.path));
+    paths.filter_map(|path| sandbox.join(path).strip_prefix(sandbox).ok().map(Path::to_owned)).collect()
+}
+
 /// Does what is wished. `environment` is that of the container of an exec, if that is known.
 pub(crate) fn grant(
     wish: Wish,
@@ -50,6 +59,12 @@ pub(crate) fn grant(
             }
             let exec = containerizer.exec(container, spec, sink);
             let _ = reply.send(exec);
+        }
+        Wish::Enter { launch, reply } => {
+            let container = container_of(core, launch);
+            let order = core.launch(container).and_then(|held| held.order);
+            _ = reply
+                .send(order.and_then(|it| containerizer.enter(container, it.spec.host_access.is_elevated())));
         }
         Wish::Signal { exec, signal } => containerizer.signal_exec(exec, signal),
         Wish::Terminal { launch, reply } => {

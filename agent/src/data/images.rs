@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use proffer_containerizer::highest_limit;
 use proffer_images::{Pinned, Prune, Store};
+use proffer_types::ErrorReason;
 use proffer_types::container::Rlimit;
-use proffer_types::{ErrorReason, Role};
 use proffer_wire::admin::v1 as admin;
 use proffer_wire::agent::v1::data_chunk::Answer;
 use tokio::sync::watch;
@@ -47,18 +47,24 @@ pub(super) async fn inspect(
     request: admin::InspectImageRequest,
     outbound: &Outbound,
 ) -> Result<(), Gone> {
-    // The leader has checked the role.
-    let config = match images.inspect(&request.image, &Role::new(&request.role).unwrap_or_default()).await {
-        Ok(config) => config,
-        Err(error) => return outbound.refuse(refusal(error)).await,
+    let inspection = async {
+        let (store, name) = images.open_for(&request).await.map_err(refusal)?;
+        let mut image = admin::InspectImageResponse::default();
+        if request.digest_only {
+            let pinned = store.pin(&name).await.map_err(refusal)?;
+            image.digest = pinned.name.digest().unwrap_or(pinned.image).to_string();
+        } else {
+            let config = store.inspect(&name).await.map_err(refusal)?;
+            (image.volumes, image.health_check) = (config.volumes, config.health_check.unwrap_or_default());
+            image.rlimits =
+                Rlimit::ALL.iter().map(|kind| (kind.name().to_owned(), highest_limit(*kind))).collect();
+        }
+        Ok(image)
     };
-    let rlimits = Rlimit::ALL.iter().map(|kind| (kind.name().to_owned(), highest_limit(*kind))).collect();
-    let image = admin::InspectImageResponse {
-        volumes: config.volumes,
-        health_check: config.health_check.unwrap_or_default(),
-        rlimits,
-    };
-    outbound.answer(Answer::InspectImage(image), true).await
+    match Box::pin(inspection).await {
+        Ok(image) => outbound.answer(Answer::InspectImage(image), true).await,
+        Err(refusal) => outbound.refuse(refusal).await,
+    }
 }
 
 pub(super) async fn pull(

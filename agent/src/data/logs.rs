@@ -1,9 +1,11 @@
 //! A task's output.
 
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use proffer_containerizer::{Chunk, LogError, LogReader, Stream};
+use proffer_wire::admin::v1::LogTime;
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::messages::{LogChunk, LogRange, LogStream};
 use proffer_wire::to_proto;
@@ -26,9 +28,17 @@ pub(crate) trait Logs: Clone + Send + Sync + 'static {
     fn end(&self, stream: Stream) -> Result<u64, LogError>;
     /// An offset before which everything is older than `time`.
     fn offset_at(&self, stream: Stream, time: SystemTime) -> Result<u64, LogError>;
+    /// When some bytes were written, as far as that is known.
+    fn times(&self, _stream: Stream, _offsets: Range<u64>) -> Vec<LogTime> {
+        Vec::new()
+    }
 }
 
 impl Logs for LogReader {
+    fn times(&self, stream: Stream, offsets: Range<u64>) -> Vec<LogTime> {
+        Self::times(self, stream, offsets).unwrap_or_default()
+    }
+
     fn read(&self, stream: Stream, offset: u64, max: usize) -> Result<Chunk, LogError> {
         Self::read(self, stream, offset, max)
     }
@@ -62,7 +72,9 @@ pub(super) async fn copy_as<L: Logs>(
     outbound: &Outbound,
     told: impl Fn(LogChunk) -> Option<pb::DataChunk>,
 ) -> Result<(), Gone> {
-    let LogRange { stream, offset, limit, follow, max_age_ms } = range;
+    let LogRange { stream, offset, limit, follow, max_age_ms, times, since_ms } = range;
+    // Each byte may have a time of its own.
+    let chunk_bytes = if times { CHUNK_BYTES / 8 } else { CHUNK_BYTES };
     let mut left = if limit == 0 { u64::MAX } else { limit };
     let until = if follow {
         u64::MAX
@@ -74,9 +86,12 @@ pub(super) async fn copy_as<L: Logs>(
         Ok(at) => at,
         Err(error) => return send(told(failure(0, &error)), outbound).await,
     };
-    if let Some(time) =
-        SystemTime::now().checked_sub(Duration::from_millis(max_age_ms)).filter(|_| max_age_ms > 0)
-    {
+    let since = match (since_ms, max_age_ms) {
+        (0, 0) => None,
+        (0, _) => SystemTime::now().checked_sub(Duration::from_millis(max_age_ms)),
+        _ => SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(since_ms)),
+    };
+    if let Some(time) = since {
         // If the log cannot be read, the reading reports why.
         at = at.max(blocking(logs, move |logs| logs.offset_at(side(stream), time)).await.unwrap_or(0));
     }
@@ -85,7 +100,7 @@ pub(super) async fn copy_as<L: Logs>(
         // What comes after this wakes us, even if it comes before we sleep.
         let woken = wake.notified();
         let wanted = left.min(until.saturating_sub(at));
-        let max = usize::try_from(wanted).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+        let max = usize::try_from(wanted).unwrap_or(usize::MAX).min(chunk_bytes);
         let chunk = match blocking(logs, move |logs| logs.read(side(stream), at, max)).await {
             Ok(chunk) => chunk,
             Err(error) => return send(told(failure(at, &error)), outbound).await,
@@ -99,7 +114,11 @@ pub(super) async fn copy_as<L: Logs>(
             let lost = chunk.lost;
             let piece =
                 LogChunk { offset: chunk.offset, data: chunk.bytes.into(), end, lost, ..LogChunk::default() };
-            send(told(piece), outbound).await?;
+            let mut message = told(piece);
+            if let Some(message) = message.as_mut().filter(|_| times) {
+                message.times = blocking(logs, move |logs| logs.times(side(stream), at - bytes..at)).await;
+            }
+            send(message, outbound).await?;
         }
         if end {
             return Ok(());

@@ -45,7 +45,7 @@ fn wake() -> Wake {
 }
 
 fn range(offset: i64, limit: u64, follow: bool) -> LogRange {
-    LogRange { stream: LogStream::Stdout, offset, limit, follow, max_age_ms: 0 }
+    LogRange { stream: LogStream::Stdout, offset, limit, follow, max_age_ms: 0, times: false, since_ms: 0 }
 }
 
 async fn all(logs: &Written, range: LogRange) -> Vec<pb::DataChunk> {

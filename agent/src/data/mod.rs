@@ -8,6 +8,7 @@
 mod attach;
 mod exec;
 mod files;
+mod forward;
 mod grant;
 mod images;
 mod logs;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use proffer_containerizer::Inside;
 use proffer_types::event::DataAction;
 use proffer_types::{ErrorReason, LaunchId};
 use proffer_wire::admin::v1 as admin;
@@ -40,7 +42,7 @@ use crate::make::Images;
 use crate::session::{chain, dial};
 use crate::volumes::Volumes;
 
-pub(crate) use grant::{container_of, grant, place_of};
+pub(crate) use grant::{container_of, grant, mounts_in_sandbox, place_of};
 pub(crate) use logs::Logs;
 pub(crate) use usage::{Measured, node as measure_node};
 pub(crate) use wake::Wakers;
@@ -65,6 +67,8 @@ pub(crate) enum Wish {
     },
     /// Send a signal to such a program.
     Signal { exec: proffer_containerizer::ExecId, signal: i32 },
+    /// Give access to a container's files and network.
+    Enter { launch: LaunchId, reply: tokio::sync::oneshot::Sender<Option<Inside>> },
     /// Bring a container's terminal.
     Terminal {
         launch: LaunchId,
@@ -89,6 +93,8 @@ pub(crate) struct Tools<L> {
     pub(crate) logs_dir: Option<PathBuf>,
     /// Where the launch's sandbox lies.
     pub(crate) sandbox: Option<PathBuf>,
+    /// The paths in the sandbox at which the container has volumes.
+    pub(crate) mounts: Vec<PathBuf>,
     /// Wakes whoever waits for output.
     pub(crate) wakers: Wakers,
     /// The node's images.
@@ -265,11 +271,11 @@ async fn act<L: Logs>(
             files::list(tools.sandbox, list, outbound).await
         }
         (DataAction::ReadFiles, Some(Ask::ReadFiles(read))) => tokio::select! {
-            read = files::read(tools.sandbox, read, outbound) => read,
+            read = files::read(&tools, read, outbound) => read,
             _ = requests.message() => Err(Gone),
         },
         (DataAction::WriteFiles, Some(Ask::WriteFiles(first))) => {
-            files::write(tools.sandbox, first, outbound, requests).await
+            files::write(&tools, first, outbound, requests).await
         }
         (DataAction::WatchUsage, Some(Ask::WatchUsage(watch))) => tokio::select! {
             told = usage::watch(watch, &tools.wishes, outbound) => told,
@@ -309,6 +315,16 @@ async fn act<L: Logs>(
                 .await
         }
     }
+}
+
+async fn enter(wishes: &mpsc::Sender<Wish>, launch: LaunchId) -> Result<Inside, Refusal> {
+    let (reply, inside) = tokio::sync::oneshot::channel();
+    _ = wishes.send(Wish::Enter { launch, reply }).await;
+    inside
+        .await
+        .ok()
+        .flatten()
+        .ok_or_else(|| Refusal::new(ErrorReason::TaskNotRunning, "the task is not running on its agent"))
 }
 
 /// The next thing that an operator says in an exec; `None` when it is gone.

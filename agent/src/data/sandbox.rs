@@ -14,6 +14,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use proffer_containerizer::Inside;
 use proffer_types::ErrorReason;
 use proffer_wire::admin::v1::file_item::Item;
 use proffer_wire::admin::v1::{FileEntry, FileHead, FileItem, FileKind, FileSkipped, FilesEnd};
@@ -46,7 +47,7 @@ pub(super) enum Error {
     NotFound(PathBuf),
     #[error("`{}`: the path contains a symbolic link, and links are not followed", clean(.0))]
     Link(PathBuf),
-    #[error("`{}`: is outside the sandbox", clean(.0))]
+    #[error("`{}`: is on another mount: copy it by its absolute path", clean(.0))]
     Outside(PathBuf),
     #[error("`{}`: not a directory", clean(.0))]
     NotADirectory(PathBuf),
@@ -100,6 +101,8 @@ pub(super) struct Sandbox {
     /// The task's user: the sandbox's owner.
     uid: u32,
     gid: u32,
+    /// Whether the calling thread has the task's ids, so that the kernel checks permissions and sets owners.
+    is_confined: bool,
 }
 
 /// What is done with each piece; `false` if that is enough.
@@ -114,7 +117,25 @@ impl Sandbox {
             errno => fault("open", Path::new(""), errno),
         })?;
         let stat = rustix::fs::fstat(&root).map_err(|errno| fault("look at", Path::new(""), errno))?;
-        Ok(Self { root, uid: stat.st_uid, gid: stat.st_gid })
+        Ok(Self { root, uid: stat.st_uid, gid: stat.st_gid, is_confined: false })
+    }
+
+    /// A file or directory of a container, for use within [`Inside::run`].
+    pub(super) fn within(inside: &Inside, path: &Path) -> Result<Self, Refusal> {
+        let root = inside.resolve(path).map_err(|error| {
+            let code = if error.kind() == io::ErrorKind::NotFound {
+                ErrorReason::NoSuchFile
+            } else {
+                ErrorReason::IoError
+            };
+            Refusal::new(code, format!("`{}` in the container: {error}", clean(&Path::new("/").join(path))))
+        })?;
+        Ok(Self {
+            root,
+            uid: rustix::process::geteuid().as_raw(),
+            gid: rustix::process::getegid().as_raw(),
+            is_confined: true,
+        })
     }
 
     /// Opens what lies at a path.
@@ -135,7 +156,12 @@ impl Sandbox {
 
     /// Holds what lies at a path without opening it.
     fn look(&self, path: &Path) -> Result<(OwnedFd, Stat), Error> {
-        let fd = self.reach(path, OFlags::PATH | OFlags::NOFOLLOW)?;
+        let fd = match path.as_os_str().is_empty() {
+            true => {
+                rustix::io::fcntl_dupfd_cloexec(&self.root, 0).map_err(|errno| fault("open", path, errno))?
+            }
+            false => self.reach(path, OFlags::PATH | OFlags::NOFOLLOW)?,
+        };
         let stat = rustix::fs::fstat(&fd).map_err(|errno| fault("look at", path, errno))?;
         Ok((fd, stat))
     }
@@ -149,7 +175,7 @@ impl Sandbox {
             _ => return Err(Error::Special(path.to_owned())),
         }
         // A second name may be one that somebody else keeps elsewhere: what the task could not read is not read for it.
-        if stat.st_nlink > 1 && stat.st_uid != self.uid {
+        if stat.st_nlink > 1 && stat.st_uid != self.uid && !self.is_confined {
             return Err(Error::Foreign(path.to_owned()));
         }
         // The very file that was looked at, whatever has its name by now.
@@ -544,7 +570,7 @@ impl Writing {
         // The task may have put another in its place: then that is its own already.
         let stat = rustix::fs::fstat(&made).map_err(|errno| fault("look at", path, errno))?;
         if stat.st_uid == rustix::process::geteuid().as_raw() {
-            self.give(&made, head.mode, path)?;
+            self.give(&made, head.mode | if self.sandbox.is_confined { 0o700 } else { 0 }, path)?;
         }
         Ok(())
     }

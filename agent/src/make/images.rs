@@ -175,11 +175,21 @@ impl Images {
         Err(refusal.into())
     }
 
-    /// The configuration of an image that tasks of `role` may use.
-    pub(crate) async fn inspect(&self, name: &str, role: &Role) -> Result<proffer_images::Config, Unmade> {
-        let name = self.allowed(Some(role), name)?;
-        let store = self.store().await?.with_credentials(self.settings.credentials_of(role));
-        Ok(Box::pin(store.inspect(&name)).await?)
+    /// The name in a request, and the store with its credentials. The leader has checked its role and its secret.
+    pub(crate) async fn open_for(
+        &self,
+        request: &proffer_wire::admin::v1::InspectImageRequest,
+    ) -> Result<(Store, Reference), Unmade> {
+        let role = Role::new(&request.role).unwrap_or_default();
+        let name = self.allowed(Some(&role), &request.image)?;
+        let store = self.store().await?.with_credentials(self.settings.credentials_of(&role));
+        match &request.pull_secret {
+            Some(secret) => Ok((
+                store.with_secret(&format!("{}/{}", secret.role, secret.name), &request.credentials)?,
+                name,
+            )),
+            None => Ok((store, name)),
+        }
     }
 
     /// Reads a name. Of images on this node's disk, a role may only have some.

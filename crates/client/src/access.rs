@@ -66,6 +66,22 @@ async fn read(
     Ok(answer)
 }
 
+/// Returns who the caller is to the masters, and its grants.
+///
+/// # Errors
+/// If its credentials are refused, or there is no leader.
+pub async fn identify(client: &AdminClient) -> Result<(String, Vec<String>), Error> {
+    let request =
+        CheckAccessRequest { action: crate::Permission::KillTask.to_string(), ..Default::default() };
+    let call = async |channel| {
+        let response = service(channel).check_access(request.clone()).await?;
+        let header = response.metadata().get("proffer-grants").and_then(|it| it.to_str().ok());
+        let grants = header.unwrap_or_default().split_whitespace().map(str::to_owned).collect();
+        Ok(response.map(|answer| (answer.caller, grants)))
+    };
+    client.ask_any("check the credentials", call).await
+}
+
 /// Asks whether an account may do something, and which grant decides.
 ///
 /// ```no_run

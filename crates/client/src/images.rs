@@ -39,15 +39,12 @@ impl AdminClient {
         self.ask("list images", async |mut c| c.list_images(request).await).await
     }
 
-    /// Has an agent read an image's configuration, with the credentials of `role`.
+    /// Has an agent read an image's configuration or its digest.
     #[doc(hidden)]
     pub async fn inspect_image(
         &self,
-        agent: AgentId,
-        image: &str,
-        role: &str,
+        request: pb::InspectImageRequest,
     ) -> Result<pb::InspectImageResponse, Error> {
-        let request = pb::InspectImageRequest { agent_id: agent.0, image: image.into(), role: role.into() };
         let call = async |channel| crate::admin::admin_service(channel).inspect_image(request.clone()).await;
         // The agent may have to ask a registry.
         self.ask_for("inspect an image", self.deadline(), call).await

@@ -408,11 +408,38 @@ impl AdminClient {
             env,
             working_directory,
             terminal: terminal.map(WindowSize::told),
+            port: 0,
         };
+        self.open_exec("run a program", start).await
+    }
+
+    /// Connects to a TCP port of a running task, from inside its network. The connection behaves as a program's standard streams.
+    ///
+    /// # Errors
+    /// As [`exec`](Self::exec), whose permission it needs.
+    pub async fn connect(
+        &self,
+        framework: FrameworkId,
+        task: &TaskId,
+        port: u16,
+    ) -> Result<(ExecHand, ExecOutput), Error> {
+        let start = pb::ExecStart {
+            framework_id: framework.0,
+            task_id: task.as_str().into(),
+            port: port.into(),
+            ..Default::default()
+        };
+        self.open_exec("connect to a task", start).await
+    }
+
+    async fn open_exec(
+        &self,
+        what: &'static str,
+        start: pb::ExecStart,
+    ) -> Result<(ExecHand, ExecOutput), Error> {
         let first = pb::ExecRequest { message: Some(pb::exec_request::Message::Start(start)) };
-        let (said, stream) = self
-            .converse("run a program", first, async |mut client, requests| client.exec(requests).await)
-            .await?;
+        let (said, stream) =
+            self.converse(what, first, async |mut client, requests| client.exec(requests).await).await?;
         let (taken, told) = watch::channel(0);
         let hand = ExecHand { said, sent: Arc::default(), taken: told };
         Ok((hand, ExecOutput { stream, taken }))
@@ -463,7 +490,7 @@ impl AdminClient {
         Ok(FilePage { entries: answer.entries, next: answer.next, directory: answer.directory })
     }
 
-    /// Reads a file of a task's sandbox, or a directory with everything in it.
+    /// Reads a file of a task's sandbox, or a directory with everything in it. An absolute path is one in its running container.
     ///
     /// # Errors
     /// There is no such task, or no leader was found.
@@ -474,6 +501,7 @@ impl AdminClient {
         path: &[u8],
     ) -> Result<FileReader, Error> {
         let request = pb::ReadFilesRequest {
+            in_container: path.starts_with(b"/"),
             framework_id: framework.0,
             task_id: task.as_str().into(),
             path: Bytes::copy_from_slice(path),
@@ -483,7 +511,7 @@ impl AdminClient {
     }
 
     /// Writes files into a task's sandbox. If `path` is an existing directory, they are written into it under `name`;
-    /// otherwise they get the path itself.
+    /// otherwise they get the path itself. An absolute path is one in its running container.
     ///
     /// # Errors
     /// No leader was found.
@@ -495,6 +523,7 @@ impl AdminClient {
         name: &[u8],
     ) -> Result<FileWriter, Error> {
         let start = pb::WriteFilesStart {
+            in_container: path.starts_with(b"/"),
             framework_id: framework.0,
             task_id: task.as_str().into(),
             path: Bytes::copy_from_slice(path),

@@ -44,6 +44,9 @@ pub struct LogReader {
     pause: Duration,
     /// The age of the oldest output that is wanted, and when it had that age.
     max_age: Option<(Duration, Instant)>,
+    /// Those of the last piece, if they are wanted.
+    times: Option<Vec<pb::LogTime>>,
+    since_ms: u64,
 }
 
 /// A stream that was open for so long had reached its agent: what a master asks for one is good for less.
@@ -52,13 +55,45 @@ const STANDS: Duration = Duration::from_secs(20);
 impl LogReader {
     /// Creates a reader. Connects with the first [`Self::next`].
     pub fn new(client: AdminClient, request: LogRequest) -> Self {
-        Self { client, request, stream: None, failing_since: None, pause: PAUSE_MIN, max_age: None }
+        Self {
+            client,
+            request,
+            stream: None,
+            failing_since: None,
+            pause: PAUSE_MIN,
+            max_age: None,
+            times: None,
+            since_ms: 0,
+        }
     }
 
-    /// Skips output that is older than `age` now. Agents record times coarsely, so some older output may be returned.
+    /// Skips output that is older than `age` now.
     #[must_use]
     pub fn max_age(self, age: Duration) -> Self {
         Self { max_age: Some((age, Instant::now())), ..self }
+    }
+
+    /// Skips output from before a time in milliseconds since 1970, by the agent's clock.
+    #[must_use]
+    pub fn since_ms(self, since_ms: u64) -> Self {
+        // Releases before 0.5 know only the age.
+        let age = std::time::UNIX_EPOCH
+            .elapsed()
+            .unwrap_or_default()
+            .saturating_sub(Duration::from_millis(since_ms));
+        Self { since_ms, ..self.max_age(age) }
+    }
+
+    /// Also reads when the output was written, for [`Self::written_ms`].
+    #[must_use]
+    pub fn with_times(self) -> Self {
+        Self { times: Some(Vec::new()), ..self }
+    }
+
+    /// When the byte at an offset within the last piece was written, in milliseconds since 1970, if its agent has recorded that.
+    pub fn written_ms(&self, offset: u64) -> Option<u64> {
+        let times = self.times.as_ref()?;
+        times[..times.partition_point(|it| it.offset <= offset)].last().map(|it| it.written_ms)
     }
 
     /// Waits for the next piece of output. `None` at its end; with `follow` that is when the task has ended.
@@ -85,6 +120,7 @@ impl LogReader {
                     (self.failing_since, self.pause) = (None, PAUSE_MIN);
                     self.request.offset =
                         (piece.offset + piece.data.len() as u64).try_into().unwrap_or(i64::MAX);
+                    self.times = self.times.is_some().then_some(piece.times);
                     let (offset, data, lost) = (piece.offset, piece.data, piece.lost);
                     return Ok(Some(LogChunk { offset, data, lost, ..LogChunk::default() }));
                 }
@@ -119,7 +155,15 @@ impl LogReader {
         let LogRequest { framework, task, stream, offset, follow, .. } = &self.request;
         let age = self.max_age.map(|(age, at)| age.saturating_add(at.elapsed()).as_millis().max(1));
         let max_age_ms = age.map_or(0, |ms| ms.try_into().unwrap_or(u64::MAX));
-        let range = LogRange { stream: *stream, offset: *offset, limit: 0, follow: *follow, max_age_ms };
+        let range = LogRange {
+            stream: *stream,
+            offset: *offset,
+            limit: 0,
+            follow: *follow,
+            max_age_ms,
+            times: self.times.is_some(),
+            since_ms: self.since_ms,
+        };
         to_proto::read_logs(*framework, task, range)
     }
 

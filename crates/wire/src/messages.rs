@@ -247,6 +247,10 @@ pub struct LogRange {
     pub follow: bool,
     /// Skips output that was written more than so many milliseconds ago; 0 for none.
     pub max_age_ms: u64,
+    /// Whether to return when the output was written.
+    pub times: bool,
+    /// A time since 1970 that overrides `max_age_ms`; 0 for none.
+    pub since_ms: u64,
 }
 
 /// The reason given when a task's output is not kept any more.

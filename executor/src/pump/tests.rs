@@ -54,10 +54,11 @@ impl Fixture {
     fn files(&self) -> Vec<(String, String)> {
         let entries =
             std::fs::read_dir(self.dir.path()).expect("directory").map(|entry| entry.expect("entry"));
-        let entries = entries.filter(|entry| entry.file_name() != "stdout-times").map(|entry| {
-            let text = std::fs::read_to_string(entry.path()).expect("text");
-            (entry.file_name().into_string().expect("text"), text)
-        });
+        let entries =
+            entries.filter(|entry| !entry.file_name().to_string_lossy().contains("-times")).map(|entry| {
+                let text = std::fs::read_to_string(entry.path()).expect("text");
+                (entry.file_name().into_string().expect("text"), text)
+            });
         let mut files = entries.collect::<Vec<_>>();
         files.sort();
         files

@@ -29,12 +29,27 @@ pub struct DataOrder {
 }
 
 impl DataOrder {
-    /// The user that an exec asks for, if it is not the task's.
-    pub(crate) fn exec_user(&self) -> Option<&str> {
+    pub(crate) fn exec(&self) -> Option<&proffer_wire::admin::v1::ExecStart> {
         use proffer_wire::admin::v1::exec_request::Message;
         let Some(pb::data_request::Ask::Exec(request)) = &self.first.ask else { return None };
-        let Some(Message::Start(start)) = &request.message else { return None };
-        Some(start.user.as_str()).filter(|user| !user.is_empty())
+        if let Some(Message::Start(start)) = &request.message { Some(start) } else { None }
+    }
+
+    /// The user that an exec asks for, if it is not the task's.
+    pub(crate) fn exec_user(&self) -> Option<&str> {
+        Some(self.exec()?.user.as_str()).filter(|user| !user.is_empty())
+    }
+
+    /// The action whose rules apply. A container's files include its secrets and volumes, which a reader of logs must not get.
+    pub(crate) fn equivalent(&self) -> DataAction {
+        let in_container = match &self.first.ask {
+            Some(pb::data_request::Ask::ReadFiles(read)) => read.in_container,
+            Some(pb::data_request::Ask::WriteFiles(write)) => {
+                write.start.as_ref().is_some_and(|it| it.in_container)
+            }
+            _ => false,
+        };
+        if in_container { DataAction::Exec } else { self.action }
     }
 }
 
@@ -86,7 +101,7 @@ pub(crate) fn needed(action: DataAction) -> Action {
 
 /// Finds the launch and the agent for a data request of somebody who may make it.
 pub(crate) fn find_target(seen: &Seen, order: &DataOrder) -> Result<(LaunchId, AgentId), Refused> {
-    let action = order.action;
+    let action = order.equivalent();
     let (framework, name) = match &order.target {
         Target::Agent(agent) => {
             let object = if action == DataAction::ChangeImages { Object::Cluster } else { Object::Any };

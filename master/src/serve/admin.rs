@@ -618,7 +618,7 @@ impl AdminService for Admin {
         let sight = connection(&request)?.sight();
         let request = request.into_inner();
         let target = relay::task(request.framework_id, &request.task_id)?;
-        parsed(from_proto::sandbox_path(&request.path, "path"))?;
+        parsed(from_proto::task_path(&request.path, request.in_container, "path"))?;
         let ask = Ask::ReadFiles(request);
         let link = self.relay.open(sight, target, DataAction::ReadFiles, ask).await?;
         Ok(Response::new(relay::show(link, relay::files_response)))
@@ -635,7 +635,7 @@ impl AdminService for Admin {
             return Err(relay::out_of_place("the first WriteFiles message must include `start`"));
         };
         let target = relay::task(start.framework_id, &start.task_id)?;
-        parsed(from_proto::sandbox_path(&start.path, "start.path"))?;
+        parsed(from_proto::task_path(&start.path, start.in_container, "start.path"))?;
         parsed(from_proto::file_name(&start.name, "start.name"))?;
         let ask = Ask::WriteFiles(first);
         let mut link = self.relay.open(sight, target, DataAction::WriteFiles, ask).await?;
@@ -681,12 +681,7 @@ impl AdminService for Admin {
         request: Request<pb::ListImagesRequest>,
     ) -> Result<Response<pb::ListImagesResponse>, Status> {
         let sight = connection(&request)?.sight();
-        let request = request.into_inner();
-        let target = relay::agent(request.agent_id)?;
-        let ask = Ask::ListImages(request);
-        let link = self.relay.open(sight, target, DataAction::ReadImages, ask).await?;
-        let pick = |answer| if let Answer::ListImages(list) = answer { Some(list) } else { None };
-        Ok(Response::new(relay::answer(link, pick).await?))
+        super::images::list(&self.relay, &self.handle, sight, request.into_inner()).await.map(Response::new)
     }
 
     async fn inspect_image(
@@ -694,7 +689,9 @@ impl AdminService for Admin {
         request: Request<pb::InspectImageRequest>,
     ) -> Result<Response<pb::InspectImageResponse>, Status> {
         let sight = connection(&request)?.sight();
-        super::images::inspect(&self.relay, sight, request.into_inner()).await.map(Response::new)
+        super::images::inspect(&self.relay, &self.handle, &self.keeper, sight, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn pull_image(

@@ -88,7 +88,7 @@ fn stored([stdout, stderr]: [String; 2], range: LogRange) -> pb::ReadLogsRespons
     };
     let mut data = text.into_bytes();
     data.truncate(if range.limit == 0 { usize::MAX } else { range.limit as usize });
-    pb::ReadLogsResponse { offset: 0, data: data.into(), lost: 0 }
+    pb::ReadLogsResponse { data: data.into(), ..Default::default() }
 }
 
 /// Asks as the reader, so the daemon checks the permission for the stored lines.

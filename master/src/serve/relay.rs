@@ -104,7 +104,7 @@ impl Relay {
     /// none of it leaves another trace. Changes and backups are in the masters' log; there would be too many readings for it.
     async fn note(&self, sight: &Sight, order: &DataOrder) -> Result<(), Refused> {
         let asks_nobody = self.handle.known().borrow().access.protection() == Protection::Off;
-        let action = needed(order.action);
+        let action = needed(order.equivalent());
         if asks_nobody || action == Action::ViewAgents {
             return Ok(());
         }
@@ -118,7 +118,9 @@ impl Relay {
             Target::Volume { name, .. } => name.to_string(),
         };
         let user = order.exec_user().map(|user| format!(" as {user}")).unwrap_or_default();
-        let object = format!("{} {target}{user}", order.action.name());
+        let port =
+            order.exec().filter(|it| it.port > 0).map(|it| format!(" port {}", it.port)).unwrap_or_default();
+        let object = format!("{} {target}{user}{port}", order.action.name());
         if matches!(
             action,
             Action::EnterTask | Action::ChangeAgents | Action::ReadVolume | Action::ChangeVolumes
@@ -346,5 +348,6 @@ pub(super) fn logs_response(chunk: agent_pb::DataChunk) -> Option<pb::ReadLogsRe
         offset: chunk.offset,
         data: chunk.data,
         lost: chunk.lost,
+        times: chunk.times,
     })
 }

@@ -744,7 +744,7 @@ impl AdminService for Fake {
         let from = request.into_inner().offset as usize;
         let to = state.cut_logs_after.map_or(state.logs.len(), |cut| state.logs.len().min(from + cut));
         let data = state.logs[from..to].to_owned().into();
-        drop(out.send(Ok(admin::ReadLogsResponse { offset: from as u64, data, lost: 0 })));
+        drop(out.send(Ok(admin::ReadLogsResponse { offset: from as u64, data, ..Default::default() })));
         if to < state.logs.len() {
             drop(out.send(Err(Status::unavailable("the agent went away"))));
         }

@@ -28,6 +28,7 @@ pub(crate) fn collect(work: &Path, policy: GcPolicy) {
             tracing::warn!(launch.id = launch.0, %error, "a sandbox cannot be removed");
         }
     }
+    crate::log_links::remove_broken(work);
 }
 
 /// The mark of a forgotten launch, on the directory of its logs: the sticky bit, which means nothing else there. A task

@@ -20,6 +20,9 @@ mod cgroup;
 mod error;
 pub mod fake;
 mod gc;
+mod inside;
+mod log_links;
+mod log_times;
 mod logs;
 mod seccomp;
 mod spec;
@@ -33,6 +36,7 @@ use proffer_types::{FrameworkId, LaunchId};
 
 pub use error::{Error, LogError, chain};
 pub use gc::{lack_of_room, make_room};
+pub use inside::Inside;
 pub use logs::{Chunk, LogReader, Stream};
 pub use proffer_launcher::{Privileges, RootLink};
 pub use proffer_lifecycle::{
@@ -139,6 +143,11 @@ pub trait Containerizer: Send {
 
     /// Whether a process is one of a container's. With plain processes this is best effort: a task can deny its own.
     fn holds(&self, launch: LaunchId, pid: i32) -> bool;
+
+    /// Access to a running container's files and network. An elevated container may lack a PID namespace.
+    fn enter(&self, _launch: LaunchId, _is_elevated: bool) -> Option<Inside> {
+        None
+    }
 
     /// Mounts `source` at `path` in a running container that has lost its own file there, and sees the node's.
     ///

@@ -7,7 +7,8 @@
 //! Each stream is a chain of files `<stream>.<offset>`, the number being the offset of the file's first byte in all
 //! that the stream ever carried: an offset stays valid over rotation, and what was rotated away shows as a gap.
 //!
-//! `<stream>-times` has records of a time and an offset, which the executor's `times` module describes.
+//! `<stream>-times.<offset>` has the times of a file. Supervisors up to 0.4 write one `<stream>-times`, with unordered records
+//! of a time and an offset before which nothing is newer.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,17 +16,19 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::{Arc, RwLock};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use nix::dir::Dir;
 use nix::fcntl::OFlag;
 use nix::sys::stat::Mode;
 use proffer_types::LaunchId;
+use proffer_wire::admin::v1::LogTime;
 use rustix::fs::{OFlags, ResolveFlags};
 
 use crate::LogError;
+use crate::log_times::{Times, decode};
 
-/// More than the executor writes to a file of times.
+/// More than `<stream>-times` holds.
 const TIMES_BYTES_MAX: usize = 64 << 10;
 
 /// One of the two streams.
@@ -126,6 +129,20 @@ impl LogReader {
         }
     }
 
+    /// When some bytes were written, as far as that is recorded.
+    pub fn times(&self, stream: Stream, offsets: std::ops::Range<u64>) -> Result<Vec<LogTime>, LogError> {
+        let Source::Files { dir, .. } = &self.source else { return Ok(Vec::new()) };
+        let (files, mut all) = (Files { launch: self.launch, dir }, Vec::new());
+        let (dir, starts) = files.list(stream)?;
+        let first = starts.partition_point(|start| *start <= offsets.start).saturating_sub(1);
+        for start in starts[first..].iter().take_while(|start| **start < offsets.end) {
+            if let Some(times) = files.times(&dir, stream, *start)? {
+                all.extend(times.of(&offsets).map_err(|error| files.fault("read a log's times", error))?);
+            }
+        }
+        Ok(all)
+    }
+
     /// The offset after the last byte written so far: where following from "now" begins.
     pub fn end(&self, stream: Stream) -> Result<u64, LogError> {
         match &self.source {
@@ -189,10 +206,18 @@ impl Files<'_> {
     fn offset_at(&self, stream: Stream, time: SystemTime) -> Result<u64, LogError> {
         let (dir, starts) = self.list(stream)?;
         let mut offset = 0;
-        // The last write has no record yet, and older executors write none.
+        let time_ms = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         for start in starts {
             let meta = self.open(&dir, stream, start)?.and_then(|file| file.metadata().ok());
-            if let Some(meta) = meta.filter(|meta| meta.modified().is_ok_and(|at| at < time)) {
+            let times = self.times(&dir, stream, start)?;
+            if let Some(Ok((_, Some(first)))) =
+                times.as_ref().map(|all| all.find(|it| it.written_ms >= time_ms))
+            {
+                return Ok(first.offset);
+            }
+            if let Some(meta) =
+                meta.filter(|meta| times.is_some() || meta.modified().is_ok_and(|at| at < time))
+            {
                 offset = start + meta.len();
             }
         }
@@ -200,10 +225,12 @@ impl Files<'_> {
         if let Some(file) = self.open_named(&dir, &format!("{}-times", stream.name()))? {
             self.fill(&file, 0, TIMES_BYTES_MAX, &mut records)?;
         }
-        let since_1970 = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let records = records.as_chunks::<16>().0.iter().map(|record| u128::from_be_bytes(*record));
-        let earlier = records.filter(|record| Duration::from_millis((record >> 64) as u64) < since_1970);
-        Ok(earlier.map(|record| record as u64).fold(offset, u64::max))
+        let earlier = records.as_chunks().0.iter().copied().map(decode).filter(|it| it.written_ms < time_ms);
+        Ok(earlier.map(|it| it.offset).fold(offset, u64::max))
+    }
+
+    fn times(&self, dir: &Dir, stream: Stream, start: u64) -> Result<Option<Times>, LogError> {
+        Ok(self.open_named(dir, &format!("{}-times.{start}", stream.name()))?.map(Times))
     }
 
     fn list(&self, stream: Stream) -> Result<(Dir, Vec<u64>), LogError> {

@@ -144,6 +144,8 @@ pub(super) async fn output(asked: Asked) -> Result<Download, Fault> {
         limit: asked.query.count("limit")?.unwrap_or(0),
         follow: asked.query.yes("follow"),
         max_age_ms: 0,
+        times: false,
+        since_ms: 0,
     };
     let answer = asked.web.admin().read_logs(asked.request(request)).await?.into_inner();
     stream("text/plain; charset=utf-8", None, answer.map(|piece| piece.map(|piece| piece.data))).await
@@ -170,7 +172,8 @@ pub(super) async fn file(asked: Asked) -> Result<Download, Fault> {
     if path.is_empty() {
         return Err(invalid("path", "is required").into());
     }
-    let request = pb::ReadFilesRequest { framework_id, task_id, path: path.to_owned().into() };
+    let request =
+        pb::ReadFilesRequest { in_container: false, framework_id, task_id, path: path.to_owned().into() };
     let answer = asked.web.admin().read_files(asked.request(request)).await?.into_inner();
     let name = path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
     let mut is_directory = false;

@@ -231,6 +231,8 @@ pub fn read_logs(request: pb::ReadLogsRequest) -> Result<(FrameworkId, TaskId, L
             limit: request.limit,
             follow: request.follow,
             max_age_ms: request.max_age_ms,
+            times: request.times,
+            since_ms: request.since_ms,
         };
         Some((FrameworkId(framework?), task?, range))
     })

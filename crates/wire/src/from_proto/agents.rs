@@ -373,6 +373,8 @@ pub fn data_request(request: pb::DataRequest) -> Result<(LaunchId, LogRange), Ma
                 limit: request.limit,
                 follow: request.follow,
                 max_age_ms: request.max_age_ms,
+                times: request.times,
+                since_ms: request.since_ms,
             },
         ))
     })

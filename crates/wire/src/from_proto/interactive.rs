@@ -26,7 +26,10 @@ const COMPONENTS_MAX: usize = 256;
 pub fn exec_start(start: &pb::ExecStart) -> Result<ExecCommand, Malformed> {
     parse(|problems| {
         let at = ROOT.field("start");
-        if start.argv.first().is_none_or(String::is_empty) {
+        if start.port > u16::MAX.into() || (start.port > 0 && !start.argv.is_empty()) {
+            return problems.invalid(at.field("port"), "must be at most 65535, and excludes `argv`");
+        }
+        if start.port == 0 && start.argv.first().is_none_or(String::is_empty) {
             return problems.invalid(at.field("argv"), "must name a program");
         }
         if start.argv.iter().any(|argument| argument.contains('\0')) {
@@ -56,6 +59,13 @@ pub fn exec_start(start: &pb::ExecStart) -> Result<ExecCommand, Malformed> {
 pub fn window_size(size: &pb::TerminalSize) -> WindowSize {
     let cut = |value: u32| u16::try_from(value).unwrap_or(u16::MAX);
     WindowSize { rows: cut(size.rows), cols: cut(size.cols) }
+}
+
+/// As [`sandbox_path`], or a path from a container's root. That is sent as an absolute one, which earlier releases refuse instead of
+/// taking it for a path in the sandbox.
+pub fn task_path(path: &[u8], in_container: bool, field: &'static str) -> Result<PathBuf, Malformed> {
+    let slashes = path.iter().take_while(|byte| in_container && **byte == b'/').count();
+    sandbox_path(&path[slashes..], field)
 }
 
 /// A path beneath a sandbox, in the field of this name: relative, without `.`, `..` and empty components; empty for

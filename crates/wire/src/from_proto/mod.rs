@@ -49,7 +49,9 @@ pub use demand::set_demand;
 pub use discovery::{endpoint_record, endpoint_rows};
 pub use events::{accept_response, events};
 pub use executors::{executor_events, executor_message, executor_subscribe, executor_updates};
-pub use interactive::{event_row, exec_start, file_name, sandbox_path, usage_interval, window_size};
+pub use interactive::{
+    event_row, exec_start, file_name, sandbox_path, task_path, usage_interval, window_size,
+};
 pub use networks::{allow_network, create_network, deny_network, remove_network};
 pub use roles::{named_role, set_roles, task_need, what_if};
 pub use settings::set_setting;

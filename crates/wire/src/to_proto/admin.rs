@@ -47,6 +47,8 @@ pub fn read_logs(framework: FrameworkId, task: &TaskId, range: LogRange) -> pb::
         limit: range.limit,
         follow: range.follow,
         max_age_ms: range.max_age_ms,
+        times: range.times,
+        since_ms: range.since_ms,
     }
 }
 

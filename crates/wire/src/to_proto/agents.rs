@@ -240,6 +240,8 @@ pub fn data_request(launch: LaunchId, range: LogRange) -> pb::DataRequest {
         limit: range.limit,
         follow: range.follow,
         max_age_ms: range.max_age_ms,
+        times: range.times,
+        since_ms: range.since_ms,
         ask: None,
     }
 }

@@ -343,7 +343,20 @@ impl AccessService for Access {
             let caller = Caller { principal: account.name.clone(), kind, revision: account.revision };
             (caller, Rights::Granted(account.grants.clone()))
         };
-        Ok(Response::new(answers::verdict(&caller, rights.authorize(&caller, action, object))))
+        let mut response =
+            Response::new(answers::verdict(&caller, rights.authorize(&caller, action, object)));
+        if let Rights::Granted(grants) = &rights {
+            // The SDK exposes the message as a struct, which cannot grow. Clients limit the size of headers.
+            let mut room = 4_096_usize;
+            let texts = grants
+                .iter()
+                .map(ToString::to_string)
+                .take_while(|text| room.checked_sub(text.len() + 1).map(|rest| room = rest).is_some());
+            if let Ok(value) = Vec::from_iter(texts).join(" ").parse() {
+                response.metadata_mut().insert("proffer-grants", value);
+            }
+        }
+        Ok(response)
     }
 }
 

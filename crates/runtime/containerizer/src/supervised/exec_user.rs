@@ -43,8 +43,8 @@ impl Machine {
     }
 }
 
-/// The root directory of a container's PID 1. Other processes may have changed theirs.
-fn root_of(confinement: &Confinement, launch: LaunchId) -> Option<OwnedFd> {
+/// A container's PID 1. Other processes may have changed their root or their user.
+pub(super) fn first_process(confinement: &Confinement, launch: LaunchId) -> Option<i32> {
     let Confinement::Cgroups(tree) = confinement else { return None };
     let is_first = |pid: &i32| {
         let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
@@ -52,7 +52,11 @@ fn root_of(confinement: &Confinement, launch: LaunchId) -> Option<OwnedFd> {
             .lines()
             .any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"))
     };
-    let pid = tree.group(launch).processes().ok()?.into_iter().find(is_first)?;
+    tree.group(launch).processes().ok()?.into_iter().find(is_first)
+}
+
+fn root_of(confinement: &Confinement, launch: LaunchId) -> Option<OwnedFd> {
+    let pid = first_process(confinement, launch)?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = open(format!("/proc/{pid}/root"), flags, Mode::empty()).ok()?;
     // The pid may have been reused meanwhile.

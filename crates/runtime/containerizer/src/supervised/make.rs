@@ -208,6 +208,7 @@ impl Machine {
     fn make_sandbox(&self, parts: &mut Parts) -> Result<(), Error> {
         let (launch, Account { uid, gid }) = (parts.spec.launch, parts.granted().account);
         let (sandbox, logs) = self.dirs.make_sandbox(launch, uid, gid)?;
+        crate::log_links::create(&self.dirs.logs(launch), &parts.spec);
         parts
             .descriptors
             .extend([(Descriptor::SandboxDir, sandbox.into()), (Descriptor::LogDir, logs.into())]);

@@ -318,6 +318,15 @@ impl Containerizer for Supervised {
         self.confinement.any_process(launch).map_or(Ok(()), |pid| remount::cover(pid, path, source))
     }
 
+    fn enter(&self, launch: LaunchId, is_elevated: bool) -> Option<crate::Inside> {
+        if self.isolation != Isolation::Linux {
+            return crate::Inside::on_host(&self.dirs.sandbox(launch));
+        }
+        let pid = exec_user::first_process(&self.confinement, launch)
+            .or_else(|| self.confinement.any_process(launch).filter(|_| is_elevated))?;
+        crate::Inside::of_process(pid).filter(|_| self.confinement.holds(launch, pid))
+    }
+
     fn holds(&self, launch: LaunchId, pid: i32) -> bool {
         self.confinement.holds(launch, pid)
     }

@@ -161,6 +161,7 @@ async fn launch(asked: &Asked, parts: &Parts, call: call::Session) -> Result<Res
     }
     let task = task(asked, parent).await?;
     let start = pb::ExecStart {
+        port: 0,
         framework_id: task.framework.0,
         task_id: task.task_id.to_string(),
         argv: match command.shell() {

@@ -135,6 +135,7 @@ impl<'a> File<'a> {
         }
         let Self { framework_id, task_id, path, .. } = self;
         let request = pb::ReadFilesRequest {
+            in_container: false,
             framework_id: *framework_id,
             task_id: task_id.clone(),
             path: path.clone().into(),
@@ -175,6 +176,8 @@ impl<'a> File<'a> {
             limit,
             follow: false,
             max_age_ms: 0,
+            times: false,
+            since_ms: 0,
         };
         Ok(self.asked.admin().read_logs(self.asked.request(request)).await?.into_inner())
     }
