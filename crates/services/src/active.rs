@@ -464,12 +464,16 @@ impl Active {
 
     /// Starts to store the planner's change, the recorded failures and the waiting changes of users, in one write.
     fn commit(&mut self, planned: Option<Desired>, now: u64) {
-        let has_own = planned.is_some() || !self.unsaved.is_empty() || self.must_commit;
+        let has_own = planned.is_some()
+            || !self.unsaved.is_empty()
+            || self.must_commit
+            || self.tasks.digests.has_unsaved();
         let is_due = self.next_change.is_some() || (has_own && now >= self.retry_commit_ms);
         if self.is_committing || !is_due {
             return;
         }
         let mut view = self.view(planned.unwrap_or_else(|| self.desired.clone()));
+        self.tasks.digests.record_in(&mut view.desired);
         let (began, mut changed) = (Instant::now(), has_own);
         let is_isolated = std::mem::take(&mut self.must_isolate);
         while let Some(change) = self.next_change.take_if(|_| !is_isolated) {
@@ -543,7 +547,7 @@ impl Active {
             }
             self.tasks.events.push(Event::Notice(notice));
         }
-        self.tasks.prune(&desired);
+        self.tasks.digests.prune(&desired);
         self.stored = desired.clone();
         self.desired = desired;
         self.unsaved.iter().for_each(|failure| self.desired.record_failure(failure.clone()));

@@ -7,7 +7,6 @@ use proffer_client::{Offer, Step};
 use proffer_cluster::{AgentId, pools};
 use proffer_deployments::{self as planner, Desired, Plan};
 use proffer_marathon::{PathId, Spec, Version};
-use proffer_types::text::hex;
 use proffer_types::{TaskId, TaskLaunch};
 
 use crate::offers::{Cause, Draft, Refusal, Stock};
@@ -125,9 +124,7 @@ fn steps(
     let specs = specs.map_err(|invalid| invalid.to_string())?;
     let host = agent.map_or(&offer.hostname, |agent| &agent.address);
     let mut members = Vec::new();
-    for (index, ((mut spec, placed), resources)) in
-        specs.into_iter().zip(&launch.tasks).zip(resources).enumerate()
-    {
+    for ((mut spec, placed), resources) in specs.into_iter().zip(&launch.tasks).zip(resources) {
         spec.resources = resources;
         if cluster_version >= proffer_types::level::V0_5 {
             spec.lifetime = proffer_types::record::Lifetime::Service;
@@ -138,12 +135,8 @@ fn steps(
             // With the node's name, the container could not resolve that name to the node.
             spec.container.hostname = format!("{:012x}", launch.instance.uuid & 0xffff_ffff_ffff);
         }
-        let image = &mut spec.container.image;
-        let has_tag = !image.is_empty() && !image.contains('@') && !image.contains(":/");
-        if let Some(digest) =
-            tasks.digest(&placed.id).filter(|_| has_tag && !always_pulls(&launch.service.spec, index))
-        {
-            *image += &format!("@sha256:{}", hex(digest));
+        if let Some(digest) = tasks.digests.of(&launch.service, &placed.id) {
+            spec.container.image += &format!("@{digest}");
         }
         let id = placed.id.to_string();
         let segments: Vec<&str> = launch.service.id().segments().rev().collect();
@@ -160,13 +153,4 @@ fn steps(
         (_, last) => Step::of_group(members.into_iter().chain(last)),
     };
     Ok(conversions.into_iter().map(Step::from).chain([start]).collect())
-}
-
-fn always_pulls(spec: &Spec, container: usize) -> bool {
-    match spec {
-        Spec::App(app) => app.docker().is_some_and(|docker| docker.force_pull_image),
-        Spec::Pod(pod) => {
-            pod.containers[container].image.as_ref().is_some_and(|image| image.force_pull == Some(true))
-        }
-    }
 }

@@ -7,6 +7,7 @@ mod api;
 mod autoscale;
 pub mod config;
 pub mod daemon;
+mod digests;
 mod edge;
 mod event;
 mod growth;

@@ -5,15 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_client::TaskView;
 use proffer_client::rows::TaskRow;
 use proffer_deployments::{Actual, Desired, Failure, Instance, Report, State, TaskId, ports_in_order};
-use proffer_marathon::{PathId, Version};
 use proffer_types::checks::{CheckKind, CheckResult};
 use proffer_types::{AgentId, CellTag, LaunchId, Reason, Status};
 
 use crate::event::{About, Event};
 use crate::handle::Checks;
-
-/// A container of one configuration.
-type ImageKey = (PathId, Version, Option<String>);
 
 #[derive(Debug)]
 pub(crate) struct Tasks {
@@ -23,8 +19,7 @@ pub(crate) struct Tasks {
     pub(crate) events: Vec<Event>,
     /// Failures that are not recorded yet.
     pub(crate) failures: Vec<Failure>,
-    /// What the tag of an image meant for the instances that run.
-    digests: BTreeMap<ImageKey, [u8; 32]>,
+    pub(crate) digests: crate::digests::Digests,
     /// Launches whose end was in a snapshot, and will be repeated as an update.
     ended: BTreeSet<LaunchId>,
     cell: CellTag,
@@ -104,16 +99,6 @@ impl Tasks {
         }
     }
 
-    /// The digest of the image that other instances of the task's configuration run.
-    pub(crate) fn digest(&self, task: &TaskId) -> Option<&[u8; 32]> {
-        self.digests.get(&image_key(task))
-    }
-
-    /// Forgets the images of configurations that are no longer in use.
-    pub(crate) fn prune(&mut self, desired: &Desired) {
-        self.digests.retain(|(id, config, _), _| desired.configuration(id, *config).is_some());
-    }
-
     /// Publishes the launch of an instance that the planner has just placed.
     pub(crate) fn announce(&mut self, desired: &Desired, instance: &Instance) {
         let about = self.about(desired, &instance.id, instance.agent);
@@ -135,6 +120,7 @@ impl Tasks {
 
         if let Some(status) = status {
             self.learn(&about, &task, status);
+            self.digests.learn(desired, &task, status);
         }
         if state.is_terminal() {
             self.checks.remove(&task);
@@ -161,16 +147,8 @@ impl Tasks {
         }
     }
 
-    /// Keeps the image digest and the check results of a status.
+    /// Keeps the check results of a status.
     fn learn(&mut self, about: &About, task: &TaskId, status: &Status) {
-        match status.image {
-            // The registry may have deleted the image, so the next launch resolves the tag again.
-            _ if status.reason == Reason::ImageFailed => _ = self.digests.remove(&image_key(task)),
-            Some(digest) if status.state == State::Running => {
-                self.digests.entry(image_key(task)).or_insert(digest);
-            }
-            _ => {}
-        }
         let results = status.checks();
         if results.is_empty() {
             return;
@@ -195,10 +173,6 @@ impl Tasks {
             host: self.actual.agent(agent).map(|agent| agent.address.clone()).unwrap_or_default(),
         }
     }
-}
-
-fn image_key(task: &TaskId) -> ImageKey {
-    (task.instance.service.clone(), task.instance.config(), task.container.clone())
 }
 
 /// `None` if the task is not an instance of a service.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use proffer_client::api::Response;
 use proffer_client::networks::{NamedNetwork, admits};
-use proffer_deployments::{Deployment, Desired, Request, can_ever_fit};
+use proffer_deployments::{Deployment, Desired, Refusal, Request, can_ever_fit};
+use proffer_marathon::preview::{Field, difference};
 use proffer_marathon::status::Changed;
 use proffer_marathon::{Edit, Options, PathId, Service, Spec, Tree, Warning};
 use serde_json::json;
@@ -27,7 +28,7 @@ pub(super) struct Draft<'a> {
     pub access: &'a Access,
     pub options: &'a Options,
     named: Vec<PathId>,
-    warnings: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl<'a> Draft<'a> {
@@ -125,7 +126,12 @@ impl Outcome {
 
     pub(super) fn record(self) -> Changed {
         let created = self.named.iter().filter(|id| self.old.get(id).is_none());
+        let fields = self.deployment.changes.keys().filter_map(|id| {
+            let all = difference(&self.old.get(id)?.spec.to_json(), &self.new.get(id)?.spec.to_json());
+            (!all.is_empty()).then(|| (id.to_string(), all.into_iter().map(Field::concealed).collect()))
+        });
         Changed {
+            fields: fields.collect(),
             deployment: (!self.deployment.changes.is_empty()).then(|| self.deployment.id.clone()),
             version: self.deployment.version.to_string(),
             services: self.named.iter().map(PathId::to_string).collect(),
@@ -177,6 +183,13 @@ pub(super) fn target(
     for service in tree.changed_since(old).iter().filter_map(|id| tree.get(id)) {
         warnings.extend(unfit(view, &service.spec));
         warnings.extend(volumes::risk(&service.spec));
+        // What the caller may not see counts as missing, so that the warning reveals nothing.
+        let is_missing = |id: &&PathId| {
+            !tree.get(id).into_iter().chain(tree.services_in(id)).any(|it| access.sees(it.spec.role()))
+        };
+        warnings.extend(service.spec.dependencies().iter().filter(is_missing).map(|id| {
+            format!("{}: its dependency {id} was not found; one that does not exist is ignored", service.id())
+        }));
     }
     warnings.extend(volumes::other_writers(old, &tree, access));
     let (of_routes, outage) = view.edge.preview(&tree, &view.desired, &view.actual);
@@ -203,11 +216,13 @@ pub(super) fn unfit(view: &View, spec: &Spec) -> Option<String> {
 }
 
 /// Why a service cannot join the network that it newly names.
-fn missing_network(old: &Tree, new: &Tree, networks: &[NamedNetwork]) -> Option<String> {
+fn missing_network(old: &Tree, new: &Tree, networks: &[NamedNetwork], planned: &[String]) -> Option<String> {
     new.changed_since(old).iter().filter_map(|id| new.get(id)).find_map(|service| {
         let (name, role) = (service.spec.network()?, service.spec.role());
         let is_new = old.get(service.id()).is_none_or(|old| old.spec.network() != Some(name));
-        require_network(networks, name, role, role).err().filter(|_| is_new)
+        require_network(networks, name, role, role)
+            .err()
+            .filter(|_| is_new && !planned.iter().any(|it| it == name))
     })
 }
 
@@ -238,7 +253,12 @@ impl Call {
         // Without the list, a missing network is reported by the launches.
         let mentions = |key: &[u8]| self.incoming.request.body.windows(key.len()).any(|part| part == key);
         let may_join = mentions(b"\"networks\"") || mentions(b"\"ipAddress\"");
-        let (networks, is_dry_run) = (if may_join { self.networks().await } else { None }, self.is_dry_run());
+        let (networks, pulls) =
+            (if may_join { self.networks().await } else { None }, self.flag("pull", false)?);
+        // A strict dry run refuses what the change would, except for the networks that its client will create first.
+        let is_dry_run = self.is_dry_run() && !self.flag("strict", false)?;
+        let planned =
+            Vec::from_iter(self.parameters("network").filter(|_| self.is_dry_run()).map(str::to_owned));
         let missing = self.missing_certificates().await;
         self.commit(force, move |view, now, force| {
             let Target { tree, named, mut warnings, outage } = target(view, now, &access, edit)?;
@@ -248,13 +268,15 @@ impl Call {
             } else if let Some(why) = outage.or(no_certificate) {
                 return Err(Fault::rule("/labels", why));
             }
-            match networks.and_then(|networks| missing_network(view.desired.tree(), &tree, &networks)) {
+            match networks
+                .and_then(|networks| missing_network(view.desired.tree(), &tree, &networks, &planned))
+            {
                 // A client may test its definitions before it creates their network.
                 Some(why) if is_dry_run => warnings.push(why),
                 Some(why) => return Err(Fault::rule("/networks(0)/name", why)),
                 None => {}
             }
-            let request = Request { now, author: access.author(), force, may_move, named };
+            let request = Request { now, author: access.author(), force, may_move, pulls, named };
             let (desired, deployment) = view.desired.submit(tree, &request)?;
             Ok((desired, deployment, request.named, warnings))
         })
@@ -281,7 +303,7 @@ impl Call {
     ) -> Result<Outcome, Fault> {
         let (access, may_move) = (self.access.clone(), self.flag("force", false)?);
         self.commit(force, move |view, now, force| {
-            let request = Request { now, author: access.author(), force, may_move, named: Vec::new() };
+            let request = Request { now, author: access.author(), force, may_move, ..Request::default() };
             let (desired, deployment) = derive(&view.desired, &request)?;
             access.check_change(view.desired.tree(), desired.tree(), desired.options())?;
             Ok((desired, deployment, Vec::new(), Vec::new()))
@@ -297,9 +319,12 @@ impl Call {
         let repeated = proffer_marathon::repeated_keys(&self.incoming.request.body);
         let packages = self.services.packages.clone();
         let (is_dry_run, expected) = (self.is_dry_run(), self.parameter("expect").map(str::to_owned));
+        // Marathon's clients expect a conflict.
+        let corrects = self.segments().starts_with(&["proffer"]);
         let compute = move |view: &View, now: u64| {
             // A dry run reports a lock together with the changes, instead of failing.
-            let (desired, deployment, named, mut warnings) = submit(view, now, force || is_dry_run)?;
+            let (desired, deployment, named, mut warnings) =
+                submit(view, now, force || is_dry_run || corrects)?;
             warnings.extend(repeated.iter().map(ToString::to_string));
             for (id, change) in
                 deployment.changes.iter().filter(|(id, _)| view.desired.tree().get(id).is_none())
@@ -311,7 +336,29 @@ impl Call {
             let kept_volumes = volumes::kept(view, &desired, deployment.changes.keys());
             let ended = view.desired.deployments().filter(|it| desired.deployment(&it.id).is_none());
             let replaces = Vec::from_iter(ended.map(|it| it.id.clone()));
-            let needs_force = !force && !replaces.is_empty();
+            let locked =
+                || deployment.changes.keys().filter_map(|id| Some((id, &view.desired.deployment_of(id)?.id)));
+            let never_fits = |id| old.get(id).is_some_and(|it| unfit(view, &it.spec).is_some());
+            let failing = locked()
+                .filter(|(id, _)| !force && corrects && (view.desired.is_failing(id) || never_fits(*id)));
+            let failing = BTreeSet::from_iter(failing.map(|(_, it)| it));
+            let deployments = Vec::from_iter(
+                replaces
+                    .iter()
+                    .filter(|it| !force && !failing.contains(it) && deployment.reverts.as_ref() != Some(it))
+                    .cloned(),
+            );
+            let needs_force = !deployments.is_empty();
+            if needs_force && !is_dry_run {
+                return Err(Refusal::Locked {
+                    deployments,
+                    services: locked().map(|(id, _)| id.clone()).collect(),
+                }
+                .into());
+            }
+            warnings.extend(
+                failing.iter().map(|id| format!("deployment {id} is failing, so this change replaces it")),
+            );
             let outcome = Outcome {
                 deployment,
                 old,
@@ -347,6 +394,13 @@ impl Call {
         self.deploy(force, move |draft| {
             draft.existing(Kind::Any, earlier.id())?;
             draft.edit.restore(&earlier);
+            let unknown = earlier.spec.tags().filter(|it| earlier.digest(it.container).is_none());
+            draft.warnings.extend(unknown.map(|it| {
+                format!(
+                    "that version has no stored digest, so it gets the image that the tag {} means now",
+                    it.image
+                )
+            }));
             Ok(())
         })
         .await

@@ -24,6 +24,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
             let (id, verb) = split_verb(rest)?;
             services::change(call, method, id, &verb).await?
         }
+        ["PUT", "jobs"] => return super::jobs::dry_run(call).await,
         ["DELETE", "deployments", id] if !call.flag("force", false)? => {
             deployments::revert(call, deployments::find(call, id)?).await?
         }
@@ -68,7 +69,11 @@ fn preview(outcome: Outcome) -> Preview {
             proffer_deployments::Action::Stop => Action::Remove,
         });
         let instances = old.get(id).map_or(0, |service| service.spec.instances());
-        Effect { instances, ..effect(id, action, &definition(old, id), &definition(new, id)) }
+        Effect {
+            instances,
+            role: new.get(id).map(|it| it.spec.role().into()).unwrap_or_default(),
+            ..effect(id, action, &definition(old, id), &definition(new, id))
+        }
     };
     let group = |id: &PathId| {
         let [before, after] = [old, new].map(|tree| {
@@ -99,7 +104,7 @@ fn effect(id: &PathId, action: Action, old: &Value, new: &Value) -> Effect {
     if action == Action::Create {
         fields.retain(|field| !is_default(field));
     }
-    Effect { id: id.to_string(), action, instances: 0, fields }
+    Effect { id: id.to_string(), action, fields, ..Effect::default() }
 }
 
 /// Whether a field of a new service is empty or has its default value, and so would only hide the others.

@@ -18,13 +18,16 @@ use crate::packages::Snapshot;
 /// For each team. Every installation is surveyed at each event of any of them.
 const INSTALLATIONS_MAX: usize = 256;
 
-/// The installation that a caller means by `name`. Teams can leave out the role.
+/// The installation that a caller means by `name`. Teams can leave out the role. `eng/kafka` and `kafka.eng` name the one in that role.
 pub(super) fn find<'a>(
     access: &Access,
     snapshot: &'a Snapshot,
     name: &str,
 ) -> Result<&'a Installation, Fault> {
-    let exact = snapshot.installations.get(name).map(|it| &**it).filter(|it| access.sees(&it.role));
+    let path = name.rsplit('.').collect::<Vec<_>>().join("/");
+    let by_role = || snapshot.installations.values().find(|it| it.role == path);
+    let exact =
+        snapshot.installations.get(name).or_else(by_role).map(|it| &**it).filter(|it| access.sees(&it.role));
     let prefix = format!("{name}.");
     let qualified =
         snapshot.installations.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix));

@@ -7,6 +7,7 @@ use proffer_client::api::Response;
 use proffer_client::rows::MasterRow;
 use proffer_jobs::status::{Explanation, Runs, Saved, Start};
 use proffer_jobs::{Definition, Entry, Job, Jobs, Refusal, Report, Run, Schedule, TaskName, parse_job};
+use proffer_marathon::preview::{Action, Effect, difference};
 use proffer_marathon::repeated_keys;
 use proffer_types::{Role, level};
 use serde_json::json;
@@ -102,13 +103,8 @@ impl<'a> JobCall<'a> {
         self.call.services.jobs.change(id, change).await?
     }
 
-    /// Returns the job, and whether it is new. With `schedules` of `None`, it keeps those that it has.
-    pub(super) async fn define(
-        &self,
-        job: Job,
-        schedules: Option<Vec<Schedule>>,
-        mode: Mode,
-    ) -> Result<(Entry, bool), Fault> {
+    /// Gives a job its role, if the caller may define it there.
+    fn authorize(&self, job: Job, mode: Mode) -> Result<Definition, Fault> {
         let (access, id) = (self.call.access.clone(), job.id.clone());
         // A job keeps its role, so one from before the cluster was secured stays in the default role.
         let known = self.job(&id).map(|entry| entry.role().clone());
@@ -159,10 +155,22 @@ impl<'a> JobCall<'a> {
         }
         let mut definition = Definition::new(job, role);
         require_launch(&access, &definition)?;
-        let admin = self.call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE);
-        require_upgraded(&admin.masters().await.unwrap_or_default())?;
         let needs = task_spec::features_of(&task_spec::of_job(&definition, true)?, &definition.role);
         definition.features = needs;
+        Ok(definition)
+    }
+
+    /// Returns the job, and whether it is new. With `schedules` of `None`, it keeps those that it has.
+    pub(super) async fn define(
+        &self,
+        job: Job,
+        schedules: Option<Vec<Schedule>>,
+        mode: Mode,
+    ) -> Result<(Entry, bool), Fault> {
+        let (access, id) = (self.call.access.clone(), job.id.clone());
+        let definition = self.authorize(job, mode)?;
+        let admin = self.call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE);
+        require_upgraded(&admin.masters().await.unwrap_or_default())?;
         let change = move |jobs: &Jobs, now| {
             let (id, old) = (&definition.job.id, jobs.get(&definition.job.id));
             if old.is_some_and(|old| mode == Mode::Create || *old.role() != definition.role) {
@@ -271,6 +279,51 @@ impl<'a> JobCall<'a> {
 fn question(definition: &Definition) -> Option<(Role, proffer_types::Quantities)> {
     let (spec, policy) = definition.meaning().ok().filter(|(_, policy)| !policy.is_revocable)?;
     quota::question(spec, policy.layout.together().into())
+}
+
+/// Defines a list of jobs, parents first, on a copy of the state.
+pub(super) async fn dry_run(call: &Call) -> Reply {
+    let (jobs, body) = (JobCall::new(call), call.body()?);
+    let (mut draft, mut effects, mut warnings) = (jobs.snapshot.jobs.clone(), Vec::new(), Vec::new());
+    require_upgraded(
+        &call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE).masters().await.unwrap_or_default(),
+    )?;
+    for value in body.as_array().ok_or_else(|| Fault::new(400, "expected a list of jobs"))? {
+        let id = value["id"].as_str().unwrap_or_default();
+        let mut define = || {
+            let parsed = parse_job(value, None, &draft.zones)?;
+            let definition = jobs.authorize(parsed.job, Mode::Either)?;
+            if draft.get(id).is_some_and(|old| *old.role() != definition.role) {
+                return Err(Fault::new(409, "another role has a job with this id"));
+            }
+            let misfit = proffer_jobs::fit_warning(&definition, jobs.report().cluster);
+            warnings.extend(
+                parsed
+                    .warnings
+                    .iter()
+                    .map(ToString::to_string)
+                    .chain(misfit)
+                    .map(|it| format!("job {id}: {it}")),
+            );
+            Ok(draft.define(definition, Some(parsed.schedules), call.now)?)
+        };
+        let new =
+            define().map_err(|fault| Fault::new(fault.0.status, format!("job {id}: {}", fault.text())))?;
+        let shown = |entry| jobs.report().detail(entry, true).definition;
+        let fields = draft.get(id).map(|old| difference(&shown(old), &shown(&new)));
+        let action = fields
+            .as_ref()
+            .map_or(Action::Create, |it| if it.is_empty() { Action::Unchanged } else { Action::Update });
+        effects.push(Effect {
+            id: id.into(),
+            role: new.role().to_string(),
+            action,
+            instances: 0,
+            fields: fields.unwrap_or_default(),
+        });
+        draft.set(&id.into(), Some(Arc::new(new)));
+    }
+    ok(&json!({"jobs": effects, "warnings": warnings}))
 }
 
 /// `/proffer/v1/job-queue`. It is not below `jobs`, where `queue` can be a job's id.

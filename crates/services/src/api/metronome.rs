@@ -64,7 +64,7 @@ fn check_embeds(call: &Call) -> Result<(), Fault> {
 fn warned(response: Response, warnings: &[Warning]) -> Response {
     let texts = warnings.iter().take(WARNINGS_MAX).map(|warning| warning.to_string());
     let printable = |text: String| text.replace(|c: char| !(' '..='~').contains(&c), "?");
-    texts.fold(response, |response, text| response.with_header("x-proffer-warning", &printable(text)))
+    texts.fold(response, |response, text| response.with_header("proffer-warning", &printable(text)))
 }
 
 fn schedule_of<'a>(entry: &'a Entry, id: &str) -> Result<&'a Scheduled, Fault> {

@@ -11,6 +11,7 @@ mod dry_run;
 mod events;
 mod fault;
 mod groups;
+mod images;
 mod info;
 mod installations;
 mod jobs;

@@ -442,6 +442,7 @@ pub(super) fn as_service(call: &Call, id: &PathId, verb: &[&str]) -> Option<Repl
             ports: pod.ports.into_values().collect(),
             ready: Some(pod.state == PodState::Ready),
             current: pod.current,
+            leads: pod.leads,
             ..status::Task::default()
         })
     };

@@ -1,26 +1,20 @@
 //! `/proffer/v1/projects`: a Compose project as a whole, and what the CLI asks before it deploys one.
 //! A team may not list the agents itself.
 
-use std::time::Duration;
-
 use proffer_client::volumes::Volume;
-use proffer_cluster::{AgentState, Fit, Requirement};
+use proffer_cluster::{Fit, Requirement};
 use proffer_deployments::project::Project;
 use proffer_deployments::{Actual, Group};
 use proffer_jobs::{Definition, Zones, parse_job};
 use proffer_marathon::project::{ImageFacts, Overview, PortStatus, StorageRequest, Survey};
 use proffer_marathon::{PathId, Spec, parse_app};
 use proffer_types::{Quantities, Role, features, level};
-use tokio::time::timeout;
+use proffer_wire::admin::v1::InspectImageRequest;
 
 use super::call::{Call, split_verb};
 use super::fault::{Fault, Reply, ok};
 use super::jobs::JobCall;
 use crate::task_spec;
-
-/// Agents can differ in their credentials, mirrors and cached images.
-const INSPECTING_AGENTS: usize = 3;
-const INSPECTION_TIMEOUT: Duration = Duration::from_secs(9);
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let (group, verb) = split_verb(path)?;
@@ -120,33 +114,18 @@ async fn is_upgraded(call: &Call) -> Result<bool, Fault> {
 async fn image(call: &Call, group: &PathId, role: &Role) -> Reply {
     let spec = Spec::from(parse_app(&call.body()?, group)?.0);
     let image = spec.as_app().and_then(|app| app.docker()).map_or("", |docker| &docker.image);
-    let (actual, needs) = (observe(call).await?.0, [Requirement::feature(features::RUN_OPTIONS)]);
-    let can_inspect = Fit::new([0; 4], 0, &[], &needs);
-    let mut agents = Vec::from_iter(
-        actual.agents().filter(|it| it.state() != AgentState::Away && can_inspect.violations(it).is_empty()),
-    );
-    if agents.is_empty() || !is_upgraded(call).await? {
+    if !is_upgraded(call).await? {
         return ok(&None::<ImageFacts>);
     }
-    let required = task_spec::features(&spec);
-    let fit = Fit::of(&spec, &required);
-    agents.sort_by_cached_key(|agent| {
-        (!actual.instances(spec.id()).any(|it| it.agent == agent.id), fit.lacks(agent, &agent.total).len())
-    });
-    let (admin, mut first_error) = (call.services.jobs.admin.clone().with_deadline(INSPECTION_TIMEOUT), None);
-    for agent in agents.into_iter().take(INSPECTING_AGENTS) {
-        let why = match timeout(INSPECTION_TIMEOUT, admin.inspect_image(agent.id, image, role.as_str())).await
-        {
-            Ok(Ok(found)) => {
-                let health_check = serde_json::from_str(&found.health_check).unwrap_or_default();
-                return ok(&ImageFacts { volumes: found.volumes, health_check, rlimits: found.rlimits });
-            }
-            Ok(Err(error)) => error.refused().map_or_else(|| error.to_string(), |it| it.message.clone()),
-            Err(_) => "its registry does not respond".into(),
-        };
-        first_error.get_or_insert_with(|| format!("{} cannot read the image {image}: {why}", agent.host));
-    }
-    Err(Fault::new(409, first_error.unwrap_or_default()))
+    let request = InspectImageRequest { image: image.into(), role: role.to_string(), ..Default::default() };
+    let found = super::images::inspect(call, &observe(call).await?.0, &spec, request)
+        .await
+        .map_err(|why| Fault::new(409, why))?;
+    ok(&found.map(|it| ImageFacts {
+        volumes: it.volumes,
+        health_check: serde_json::from_str(&it.health_check).unwrap_or_default(),
+        rlimits: it.rlimits,
+    }))
 }
 
 /// Plans the volumes. With `?adopt=true`, also stores which volumes of release 0.4 the project's names stand for.

@@ -73,6 +73,7 @@ pub(super) fn detail(call: &Call, service: &Service) -> ServiceDetail {
         warnings: unfit(view, &service.spec).into_iter().chain(view.edge.problems(id)).collect(),
         labels: call.access.labels(service),
         definition: call.access.definition(service),
+        resolved_images: service.resolved_images(),
         framework: view.framework.clone(),
     }
 }
@@ -81,6 +82,7 @@ fn tasks(view: &View, service: &Service, instance: &Instance) -> Vec<Task> {
     let one = |task: &proffer_deployments::Task| Task {
         id: task.id.to_string(),
         container: task.id.container.clone(),
+        leads: false,
         state: if instance.silent && task.state == proffer_deployments::State::Running {
             "UNKNOWN"
         } else {

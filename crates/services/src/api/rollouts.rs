@@ -335,7 +335,7 @@ async fn deploy(
     let call = call(
         services,
         record,
-        &format!("services?force={}", record.force),
+        &format!("services?force={}&pull={}", record.force, record.request.pull),
         &json!({"id": group, "apps": apps}),
     );
     let outcome = super::services::change(&call, "POST", PathId::root(), &[]).await?;

@@ -87,6 +87,8 @@ async fn add(call: &Call) -> Result<Outcome, Fault> {
     let exited = Vec::from_iter(ids.filter(|id| call.view.desired.exited(id) != (0, 0)).cloned());
     let removed =
         call.parameters("remove").map(|id| super::call::path_id(&[id])).collect::<Result<Vec<_>, _>>()?;
+    let pulls = call.flag("pull", false)?;
+    let moved = Box::pin(super::images::find_moved(call, &document.services, pulls)).await;
     call.deploy(call.flag("force", false)?, move |draft| {
         draft.warn(warnings);
         for id in &removed {
@@ -100,7 +102,7 @@ async fn add(call: &Call) -> Result<Outcome, Fault> {
         draft.edit.add(document);
         services.into_iter().try_for_each(|spec| draft.put(spec))?;
         exited.iter().for_each(|id| _ = draft.edit.restart(id));
-        Ok(())
+        super::images::follow(draft, moved, pulls)
     })
     .await
 }
@@ -124,18 +126,29 @@ async fn roll_back(call: &Call, id: &PathId) -> Result<Outcome, Fault> {
     }
     // Reverting a deployment would remove a service that it creates, and touch the others that it changes.
     let running = call.view.desired.deployment_of(id);
-    let only_this =
-        running.filter(|it| it.changes.len() == 1 && it.changes.values().all(|it| it.from.is_some()));
+    // After several failed releases in a row, the previous one is no better than this one.
+    let stable =
+        call.view.desired.stable(id).filter(|it| it.last_config_change_at != current.last_config_change_at);
+    let only_this = running.filter(|it| {
+        it.changes.len() == 1
+            && it
+                .changes
+                .values()
+                .all(|it| it.from.is_some_and(|from| stable.is_none_or(|stable| stable.version == from)))
+    });
     if let Some(deployment) = only_this {
         return deployments::revert(call, deployment).await;
     }
     let versions = call.versions(Kind::Any, id).await?;
-    let restarts = |it: &Service| proffer_marathon::Spec::needs_restart(&it.spec, &current.spec);
-    let earlier = versions.iter().find(|it| restarts(it) || it.spec.labels() != current.spec.labels());
+    let restarts = |it: &Service| {
+        proffer_marathon::Spec::needs_restart(&it.spec, &current.spec) || it.has_other_image(current)
+    };
+    let earlier = stable
+        .or_else(|| versions.iter().find(|it| restarts(it) || it.spec.labels() != current.spec.labels()));
     let mut earlier = Service::clone(earlier.ok_or_else(|| {
         Fault::new(409, format!("'{id}' has no earlier configuration: change its definition or remove it"))
     })?);
-    if !restarts(&earlier) {
+    if stable.is_none() && !restarts(&earlier) {
         earlier.last_config_change_at = current.last_config_change_at;
     }
     earlier.spec.set_instances(current.spec.instances());
@@ -166,6 +179,7 @@ async fn versions(call: &Call, id: &PathId) -> Reply {
         VersionInfo {
             version: service.version.to_string(),
             current: at == 0,
+            resolved_images: service.resolved_images(),
             instances: service.spec.instances(),
             changed: changed.into_iter().flatten().collect(),
         }

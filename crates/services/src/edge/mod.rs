@@ -107,6 +107,8 @@ pub(crate) struct Edge {
     ports_since: (Vec<(u16, bool)>, Generation),
     routers: BTreeMap<AgentId, Router>,
     attempts: BTreeMap<AgentId, Attempts>,
+    /// The services whose new instances wait for promotion.
+    green: BTreeSet<proffer_marathon::PathId>,
     waits: BTreeMap<InstanceId, Wait>,
     quarantine: quarantine::Quarantine,
     /// Whether offers that were declined may now fit a router.
@@ -123,7 +125,7 @@ impl Edge {
         tasks: &[TaskView],
         now: u64,
     ) -> Self {
-        let (routers, attempts, waits, quarantine, calls) = Default::default();
+        let (routers, attempts, green, waits, quarantine, calls) = Default::default();
         let routes = Arc::new(Routes { claims, ..Routes::default() });
         let table = Table { generation: (session.0, 0), ..Table::default() };
         let mut edge = Self {
@@ -136,6 +138,7 @@ impl Edge {
             table,
             routers,
             attempts,
+            green,
             waits,
             quarantine,
             revive: false,
@@ -247,8 +250,20 @@ impl Edge {
             }
             (self.routes, self.resolved) = (Arc::new(routes), Some((desired.clone(), keys)));
         }
+        let was_green = std::mem::take(&mut self.green);
         for (id, config) in self.routes.configurations.keys() {
             let is_current = desired.tree().get(id).is_some_and(|it| it.last_config_change_at == *config);
+            if desired.is_green(id, *config) {
+                self.green.insert(id.clone());
+            } else if is_current && was_green.contains(id) {
+                // The proxies get them only now, and must have reached them before the blue ones leave.
+                changes.extend(
+                    actual
+                        .instances(id)
+                        .filter(|it| it.id.config() == *config)
+                        .map(|it| (it.id.clone(), Route::Joining)),
+                );
+            }
             for instance in
                 actual.instances(id).filter(|it| it.id.config() == *config && it.route == Route::NotRouted)
             {
@@ -399,6 +414,8 @@ impl Edge {
         let (mut routes, mut targets) = (self.routes.routes.clone(), Vec::new());
         let (mut joining, mut silent) = (BTreeSet::new(), vec![BTreeMap::new(); routes.len()]);
         for ((id, config), ports) in &self.routes.configurations {
+            // Until their promotion, green instances get only the requests that no blue one can take.
+            let is_green = desired.is_green(id, *config);
             for instance in actual.instances(id).filter(|instance| instance.id.config() == *config) {
                 let Some(Service { spec, .. }) = desired.configuration(id, *config).map(Arc::as_ref) else {
                     continue;
@@ -418,7 +435,8 @@ impl Edge {
                     if let Some((_, at)) = server.as_ref().filter(|_| spec.ports()[*index].published) {
                         targets.push((instance.agent, at.port(), Role::new(spec.role()).unwrap_or_default()));
                     }
-                    if serves { &mut routes[*route].servers } else { &mut silent[*route] }.extend(server);
+                    if serves && !is_green { &mut routes[*route].servers } else { &mut silent[*route] }
+                        .extend(server);
                 }
             }
         }

@@ -56,6 +56,10 @@ pub(super) fn task(context: &Context<'_>, app: &App) -> Result<TaskSpec, Invalid
     if let Some(docker) = app.docker() {
         context.image(&mut task.container, &docker.image, docker.pull_config.as_ref())?;
         task.container.no_entrypoint = app.cmd.is_some();
+        if let Some(line) = app.cmd.as_deref().filter(|it| is_one_program(it)) {
+            // Some shells would stay its parent, and not pass on the stop signal.
+            task.argv = shell(&format!("exec {line}"));
+        }
         task.container.no_init = is_docker;
         set(&mut task, "MARATHON_APP_DOCKER_IMAGE", &docker.image);
         parameters(&mut task, docker)?;
@@ -96,6 +100,15 @@ fn mounts(context: &Context<'_>, task: &mut TaskSpec, app: &App) -> Result<(), I
         }
     }
     Ok(())
+}
+
+/// Whether a shell line certainly means the same after `exec`.
+fn is_one_program(line: &str) -> bool {
+    const BUILT_IN: &str = ". alias builtin cd command echo eval exec exit export false kill printf pwd read set source test time trap true type ulimit umask unset wait";
+    let first = line.split_whitespace().next().unwrap_or("exit");
+    !line.trim_end().contains([';', '&', '|', '(', '`', '\n'])
+        && first.bytes().all(|it| it.is_ascii_alphanumeric() || b"./_-".contains(&it))
+        && !BUILT_IN.split(' ').any(|it| it == first)
 }
 
 /// The words of `exec 'a' 'b'`, which is how a Compose project writes a check that needs no shell.
@@ -252,4 +265,17 @@ fn readiness(context: &Context<'_>, ready: &marathon::ReadinessCheck) -> Result<
     let of = Box::new(http(Some(ready.protocol), bound.inside, Some(&ready.path)));
     let probe = Probe::Codes { of, good: ready.http_status_codes_for_ready.clone() };
     Ok(check(probe, [0, ready.interval_seconds, ready.timeout_seconds]))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_a_single_program_replaces_its_shell() {
+        assert!(["node app.js --port $PORT0", "./run >log\n"].into_iter().all(super::is_one_program));
+        assert!(
+            !["", "exec a", "A=1 a", "a && b", "a\nb", ". ./run", "$RUN", "exit 3"]
+                .into_iter()
+                .any(super::is_one_program)
+        );
+    }
 }

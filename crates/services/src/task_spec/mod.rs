@@ -148,7 +148,7 @@ fn roles(spec: &Spec) -> Result<Vec<Role>, Invalid> {
 }
 
 /// The tasks of an instance with arbitrary host ports.
-fn sample(spec: &Spec) -> Result<Vec<TaskSpec>, Invalid> {
+pub(crate) fn sample(spec: &Spec) -> Result<Vec<TaskSpec>, Invalid> {
     let ports = spec.ports();
     let named: BTreeSet<u16> = ports.iter().flat_map(|port| [port.host_port, port.container_port]).collect();
     let mut free = (31_000..=u16::MAX).filter(|number| !named.contains(number));

@@ -12,6 +12,7 @@ mod load;
 mod merge;
 mod network;
 mod order;
+mod pasted;
 mod placement;
 mod ports;
 mod project;
@@ -31,9 +32,11 @@ use proffer_marathon::project::{ImageFacts, Survey};
 use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
+pub use pasted::Pasted;
 pub use placement::{Placement, Site, Unplaced};
 pub use proffer_marathon::project::Step;
 pub use project::{listed_files, translate};
+pub use yaml::read_yaml;
 
 /// The largest Compose file or file of variables.
 pub const FILE_BYTES_MAX: usize = 1 << 20;

@@ -37,12 +37,34 @@ struct Reader<'a> {
     anchors: BTreeMap<usize, Node>,
     bytes: usize,
     line: usize,
+    /// The keys below which numbers and booleans stay as they are written.
+    text_keys: &'a [&'a str],
+    keeps_text: bool,
+}
+
+/// The documents of a file of services or jobs, without the empty ones. A variable such as `VERSION: 1.10` is text.
+pub fn read_yaml(text: &str) -> Result<Vec<Value>, String> {
+    let mut all = read(text, &["env", "environment", "labels"])
+        .map_err(|it| format!("line {}: {}; {}", it.line, it.cause, it.remedy))?;
+    all.retain(|document| !document.is_null());
+    Ok(all)
 }
 
 /// The documents of a file.
 pub(crate) fn documents(text: &str) -> Result<Vec<Value>, Error> {
-    let mut reader =
-        Reader { text, events: Parser::new_from_str(text), anchors: BTreeMap::new(), bytes: 0, line: 1 };
+    read(text, &[])
+}
+
+fn read(text: &str, text_keys: &[&str]) -> Result<Vec<Value>, Error> {
+    let mut reader = Reader {
+        text,
+        events: Parser::new_from_str(text),
+        anchors: BTreeMap::new(),
+        bytes: 0,
+        line: 1,
+        text_keys,
+        keeps_text: false,
+    };
     let mut documents = Vec::new();
     loop {
         match reader.next()? {
@@ -102,7 +124,8 @@ impl<'a> Reader<'a> {
             Event::Scalar { value, style, .. } => {
                 self.charge(value.len())?;
                 let is_text = !matches!(style, ScalarStyle::Plain { .. })
-                    || tag.as_ref().and_then(Tag::core_suffix) == Some("str");
+                    || tag.as_ref().and_then(Tag::core_suffix) == Some("str")
+                    || (self.keeps_text && !plain(&value).is_null());
                 (if is_text { value.into() } else { plain(&value) }, 0)
             }
             Event::SequenceStart { .. } => self.sequence(level + 1)?,
@@ -157,7 +180,10 @@ impl<'a> Reader<'a> {
                 return self.fail(format!("the key {} occurs twice", quote(&key)), "remove one of them");
             }
             let event = self.next()?;
+            let outer = self.keeps_text;
+            self.keeps_text |= self.text_keys.contains(&key.as_str());
             let node = self.node(event, level)?;
+            self.keeps_text = outer;
             depth = depth.max(node.depth);
             match node.value {
                 Value::Array(several) if is_merge => merged.extend(several),

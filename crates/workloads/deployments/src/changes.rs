@@ -26,6 +26,8 @@ pub struct Request {
     pub force: bool,
     /// Whether pinned services may leave, split or share their data. Unlike `force`, no command implies it.
     pub may_move: bool,
+    /// Whether a changed definition resolves its tags even if it equals an earlier one.
+    pub pulls: bool,
     /// The services that the request names. Those that are held are deployed even if they do not change.
     pub named: Vec<PathId>,
 }
@@ -100,11 +102,18 @@ impl Desired {
             let (Some(old), Some(new)) = (self.tree.get(&id), target.get(&id)) else { continue };
             // A restart changes the identity and nothing else, and must keep the new one.
             if new.last_config_change_at == new.version
+                && !request.pulls
                 && Spec::needs_restart(&old.spec, &new.spec)
-                && let Some(same) = self.earlier_of(&id).rfind(|it| !Spec::needs_restart(&it.spec, &new.spec))
+                && let Some(same) = self
+                    .earlier_of(&id)
+                    .rfind(|it| !Spec::needs_restart(&it.spec, &new.spec) && !it.has_other_image(new))
             {
                 let last_config_change_at = same.last_config_change_at;
-                target.insert(Arc::new(Service { last_config_change_at, ..Service::clone(new) }));
+                target.insert(Arc::new(Service {
+                    last_config_change_at,
+                    digests: same.digests.clone(),
+                    ..Service::clone(new)
+                }));
             }
         }
         self.deploy(target, request, None)

@@ -228,6 +228,38 @@ impl Desired {
             .insert(id, Arc::new(Failures { last: failure, delays, suspects, exits }));
     }
 
+    /// Stores the image that a container of a configuration runs. This is no new version.
+    pub fn record_digest(&mut self, id: &PathId, config: Version, container: &str, digest: &str) {
+        let updated = |service: &Arc<Service>| {
+            let mut service = Service::clone(Some(service).filter(|it| it.last_config_change_at == config)?);
+            service.digests.by_container.insert(container.into(), digest.into());
+            Some(Arc::new(service))
+        };
+        if let Some(current) = self.tree.get(id).and_then(updated) {
+            Arc::make_mut(&mut self.tree).insert(current);
+        }
+        for earlier in Vec::from_iter(self.earlier_of(id).filter_map(updated)) {
+            Arc::make_mut(&mut self.earlier).insert((id.clone(), earlier.version), earlier);
+        }
+    }
+
+    /// Whether a deployment has not finished a service, and an instance of its new configuration has failed.
+    pub fn is_failing(&self, id: &PathId) -> bool {
+        let config = self.tree.get(id).map(|it| it.last_config_change_at);
+        self.unfinished(id).zip(self.last_failure(id)).is_some_and(|((deployment, _), failure)| {
+            failure.at_ms >= deployment.started_ms && Some(failure.task.instance.config()) == config
+        })
+    }
+
+    /// Whether a configuration is the new one of a blue-green deployment, and is not promoted yet.
+    pub fn is_green(&self, id: &PathId, config: Version) -> bool {
+        self.unfinished(id).is_some_and(|(_, change)| change.canaries > 0)
+            && self
+                .tree
+                .get(id)
+                .is_some_and(|it| it.last_config_change_at == config && it.spec.policy().blue_green)
+    }
+
     /// Ends the backoff of a service.
     #[must_use]
     pub fn reset_delay(&self, id: &PathId) -> Desired {
@@ -292,7 +324,7 @@ impl Desired {
     }
 
     /// The last version of a service that reached its target, while it is being changed or is held.
-    pub(crate) fn stable(&self, id: &PathId) -> Option<&Arc<Service>> {
+    pub fn stable(&self, id: &PathId) -> Option<&Arc<Service>> {
         self.version(id, self.facts.get(id)?.stable?)
     }
 

@@ -75,6 +75,9 @@ pub fn summary(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Opt
         deployment: desired.deployment_of(id).map(|deployment| deployment.id.clone()),
         scaling: crate::explain::scaling(&service),
         only_host: service.only_host(),
+        set: spec.labels().get(proffer_marathon::labels::SET).cloned(),
+        part_of: spec.settings().project.clone(),
+        never_fits: explanation.cause == Cause::NoAgentFits && !explanation.ever,
         waiting: (explanation.cause != Cause::None).then_some(explanation.message),
     })
 }

@@ -82,6 +82,7 @@ impl Report<'_> {
             dependencies: job.parents().map(str::to_owned).collect(),
             paused: entry.is_paused(),
             overdue: entry.is_overdue(),
+            set: job.labels.get(proffer_marathon::labels::SET).cloned(),
             next_run_at: record.schedules.iter().filter_map(|it| it.next_ms).min().map(rfc3339),
             active_runs: entry.active.len() as u32,
             last_run: entry.runs().max_by_key(|run| run.number).map(|run| self.summary(run)),
@@ -89,6 +90,10 @@ impl Report<'_> {
             failure_count: record.failures.count,
             last_success_at: record.successes.last_ms.map(rfc3339),
             last_failure_at: record.failures.last_ms.map(rfc3339),
+            misfit: entry
+                .active
+                .first()
+                .and_then(|run| crate::fit_warning(run.definition.as_ref()?, self.cluster)),
         }
     }
 

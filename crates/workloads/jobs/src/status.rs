@@ -30,6 +30,12 @@ pub struct Job {
     pub failure_count: u64,
     pub last_success_at: Option<String>,
     pub last_failure_at: Option<String>,
+    /// The set of `proffer apply` that it belongs to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set: Option<String>,
+    /// Why its oldest active run would not fit even on an empty cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub misfit: Option<String>,
 }
 
 /// What a run consists of.

@@ -45,6 +45,7 @@ pub struct Edit {
     version: Version,
     options: Options,
     written: BTreeMap<PathId, Identity>,
+    digests: BTreeMap<(PathId, Version), crate::Digests>,
     /// The edge proxy's ports for earlier configurations, each with its role.
     earlier_ports: Vec<(u16, String)>,
     problems: Vec<Problem>,
@@ -59,6 +60,7 @@ impl Tree {
             version: now.max(Version(self.version().0 + 1)),
             options: options.clone(),
             written: BTreeMap::new(),
+            digests: BTreeMap::new(),
             earlier_ports: Vec::new(),
             problems: Vec::new(),
         }
@@ -85,7 +87,14 @@ impl Edit {
 
     /// Goes back to an earlier version. Instances of its configuration that still run become current again.
     pub fn restore(&mut self, service: &Service) {
+        let digests = crate::Digests { is_restored: !service.digests.is_empty(), ..service.digests.clone() };
+        self.digests.insert((service.id().clone(), service.last_config_change_at), digests);
         self.write(service.spec.clone(), Identity::Exactly(service.last_config_change_at));
+    }
+
+    /// Sets the image of a container, if this edit gives its service a new configuration.
+    pub fn set_digest(&mut self, id: &PathId, container: String, digest: String) {
+        self.digests.entry((id.clone(), self.version)).or_default().by_container.insert(container, digest);
     }
 
     /// Changes the number of instances. Returns false if there is no such service.
@@ -482,15 +491,23 @@ impl Edit {
             (Identity::IfChanged, _) => self.version,
         };
         let mut last_scaling_at = self.version;
+        let mut digests = self.digests.get(&(spec.id().clone(), config));
         if let Some(old) = old.filter(|old| old.last_config_change_at == config) {
             if old.spec == spec {
                 return old.clone();
             }
+            digests = Some(&old.digests);
             if old.spec.instances() == spec.instances() {
                 last_scaling_at = old.last_scaling_at;
             }
         }
-        Arc::new(Service { spec, version: self.version, last_scaling_at, last_config_change_at: config })
+        Arc::new(Service {
+            spec,
+            version: self.version,
+            last_scaling_at,
+            last_config_change_at: config,
+            digests: digests.cloned().unwrap_or_default(),
+        })
     }
 
     fn check_tree(&mut self) {

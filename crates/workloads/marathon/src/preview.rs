@@ -34,6 +34,8 @@ pub struct Preview {
 pub struct Effect {
     /// Its absolute id.
     pub id: String,
+    /// The role of a service or job after the change.
+    pub role: String,
     /// The kind of change.
     pub action: Action,
     /// How many instances it has before the change.
@@ -76,7 +78,7 @@ impl Effect {
 }
 
 /// A field that differs between two definitions.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Field {
     /// Such as `env.RELEASE` or `healthChecks[0].path`.
@@ -86,6 +88,22 @@ pub struct Field {
     /// The value after; null if it is not set.
     pub new: Value,
 }
+
+impl Field {
+    /// For output that ends up in the logs of CI: only numbers, flags and images keep their values.
+    #[must_use]
+    pub fn concealed(self) -> Self {
+        let is_image = ["docker.image", "].image.id"].iter().any(|end| self.path.ends_with(end));
+        let conceal = |value: Value| match value {
+            Value::String(_) | Value::Array(_) | Value::Object(_) if !is_image => HIDDEN.into(),
+            other => other,
+        };
+        Self { old: conceal(self.old), new: conceal(self.new), path: self.path }
+    }
+}
+
+/// Stands for a value that is left out.
+pub const HIDDEN: &str = "(hidden)";
 
 /// The fields that differ between two JSON documents. Objects and lists of objects are compared member by member.
 pub fn difference(old: &Value, new: &Value) -> Vec<Field> {

@@ -105,6 +105,8 @@ pub struct RolloutRequest {
     pub suspend: BTreeMap<PathId, usize>,
     /// Those that are removed before it, because it takes their ports.
     pub remove: BTreeMap<PathId, usize>,
+    /// Whether tags that have moved are deployed.
+    pub pull: bool,
 }
 
 /// How far such a deployment is.

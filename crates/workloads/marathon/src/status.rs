@@ -168,6 +168,15 @@ pub struct Service {
     /// The host that has all of its instances, although another agent has room.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub only_host: Option<String>,
+    /// The set of `proffer apply` that it belongs to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub set: Option<String>,
+    /// Its Compose project. The key `project` belongs to [`Setup`], which the details flatten beside this record.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub part_of: Option<String>,
+    /// Whether it waits for instances that would not fit even on an empty cluster.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub never_fits: bool,
 }
 
 /// A service with its details.
@@ -198,6 +207,8 @@ pub struct ServiceDetail {
     pub labels: BTreeMap<String, String>,
     /// Its definition in Marathon's JSON.
     pub definition: serde_json::Value,
+    /// What its tags meant when it first ran, as `IMAGE@sha256:…`.
+    pub resolved_images: Vec<String>,
     /// The id of the framework that its tasks belong to, as text.
     pub framework: String,
 }
@@ -220,6 +231,9 @@ pub struct Task {
     pub address: String,
     /// Its own address in a named network.
     pub network_address: Option<String>,
+    /// Whether it is the leader among a package's pods.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub leads: bool,
     /// Its host ports, in the order of the definition.
     pub ports: Vec<u16>,
     /// The result of its health checks, if there is one.
@@ -365,6 +379,8 @@ pub struct Changed {
     pub created: Vec<String>,
     /// The members of a scaled group that did not get the number, because they have data of their own.
     pub skipped: Vec<String>,
+    /// What differs in the services that existed. Values that may be confidential are left out.
+    pub fields: BTreeMap<String, Vec<crate::preview::Field>>,
     /// The persistent volumes that it detaches. They keep their data and their disk space.
     pub kept_volumes: Vec<String>,
     /// Ignored keys and labels, and services that can never fit.
@@ -397,4 +413,6 @@ pub struct VersionInfo {
     pub instances: u32,
     /// The top-level keys that differ from the version before it.
     pub changed: Vec<String>,
+    /// What its tags meant when it first ran, as `IMAGE@sha256:…`.
+    pub resolved_images: Vec<String>,
 }

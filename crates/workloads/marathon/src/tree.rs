@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{PathId, Spec, Version};
+use crate::{Digests, PathId, Spec, Version};
 
 /// One version of a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,12 +21,21 @@ pub struct Service {
     pub last_scaling_at: Version,
     /// The identity of the configuration: instances started under another one are replaced.
     pub last_config_change_at: Version,
+    /// The images of that configuration.
+    #[serde(default, skip_serializing_if = "Digests::is_empty")]
+    pub digests: Digests,
 }
 
 impl Service {
     /// A service created at `version`.
     pub fn new(spec: Spec, version: Version) -> Self {
-        Self { spec, version, last_scaling_at: version, last_config_change_at: version }
+        Self {
+            spec,
+            version,
+            last_scaling_at: version,
+            last_config_change_at: version,
+            digests: Digests::default(),
+        }
     }
 
     /// The service's path.

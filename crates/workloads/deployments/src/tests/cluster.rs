@@ -116,7 +116,7 @@ impl Cluster {
     }
 
     pub(super) fn request(&self, force: bool) -> Request {
-        Request { now: self.now, author: "ada".into(), force, may_move: force, named: Vec::new() }
+        Request { now: self.now, author: "ada".into(), force, may_move: force, ..Request::default() }
     }
 
     pub(super) fn try_edit(

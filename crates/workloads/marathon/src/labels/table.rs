@@ -83,6 +83,8 @@ table! {
     LOOPBACK_PORTS = "PROFFER_LOOPBACK_PORTS": Services, Restarts, Viewers, AsLabel;
     /// `true` leaves out `HOST` and `PORT`, which many images take for the address to listen on.
     PLAIN_ENV = "PROFFER_PLAIN_ENV": Tasks, Restarts, Viewers, AsLabel;
+    /// The set of `proffer apply` that may prune it.
+    SET = "PROFFER_SET": Tasks, KeepsRunning, Viewers, AsLabel;
     /// The Compose project. It makes files read-only, and pins by default.
     PROJECT = "com.docker.compose.project": Tasks, Restarts, Viewers, AsField;
 
