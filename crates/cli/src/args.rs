@@ -3,8 +3,10 @@
 pub(crate) mod access;
 mod admin;
 mod agent;
+pub(crate) mod apply;
 pub(crate) mod backup;
 pub(crate) mod cluster;
+pub(crate) mod context;
 mod dev;
 mod framework;
 pub(crate) mod job;
@@ -123,6 +125,15 @@ pub(crate) enum Verb {
     /// audit log, cached images and downloads, and all files that are not proffer's. The settings files are renamed to
     /// NAME.toml.reset, and the next `join` carries over what does not belong to the old cluster.
     Reset(reset::ResetArgs),
+    /// Store a cluster's address and token as a context, and use it from now on.
+    ///
+    /// Reads the token from standard input or a prompt. --master, `PROFFER_MASTER` and `PROFFER_TOKEN` override the context.
+    Login(context::LoginArgs),
+    /// List, select and remove the clusters that you have logged in to.
+    #[command(subcommand)]
+    Context(context::ContextVerb),
+    /// Show your account, its grants, and the cluster that commands go to.
+    Whoami,
     /// Manage authentication and authorization: accounts, tokens, nodes and keys.
     #[command(subcommand)]
     Auth(AuthVerb),
@@ -131,6 +142,14 @@ pub(crate) enum Verb {
     Secret(SecretVerb),
     /// Run a command in the cluster and return its exit code.
     Run(Box<RunArgs>),
+    /// Create or update all services, jobs and Compose projects in some files or directories.
+    ///
+    /// Files are JSON or YAML. All of them are checked before anything changes.
+    Apply(apply::ApplyArgs),
+    /// Forward local TCP ports to a service, package or task until Ctrl-C.
+    ///
+    /// Listens on 127.0.0.1, and needs the permission for `exec`.
+    PortForward(PortForwardArgs),
     /// Deploy, scale and inspect services: apps and pods that are kept running.
     #[command(subcommand)]
     Service(service::ServiceVerb),
@@ -211,13 +230,13 @@ pub(crate) enum Verb {
     Top(TopArgs),
     /// Short for `task list`, without terminated tasks.
     Ps(PsArgs),
-    /// Short for `task logs`.
+    /// Print the output of a service, job, package or task.
     Logs(LogsArgs),
-    /// Short for `task exec`.
+    /// Run a command in a service, job, package or task.
     Exec(ExecArgs),
     /// Short for `task attach`.
     Attach(AttachArgs),
-    /// Short for `task cp`.
+    /// Copy files from or to a service, job, package or task.
     Cp(CpArgs),
     /// Short for `task kill`.
     #[command(alias = "stop")]

@@ -36,6 +36,8 @@ pub(crate) struct TaskName {
 impl TaskName {
     /// Reads a name. A missing part is what an unset variable leaves, and is refused before anything is done.
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
+        // As `service list` prints an id.
+        let text = text.strip_prefix('/').filter(|it| it.contains('/')).unwrap_or(text);
         let (framework, task) = match text.split_once('/') {
             Some((framework, task)) => (Some(framework), task),
             None => (None, text),

@@ -4,12 +4,15 @@
 
 mod args;
 mod cmd;
+mod contexts;
+mod definitions;
 mod fail;
 mod ids;
 mod nearest;
 mod node;
 mod parse;
 mod render;
+mod target;
 
 use std::path::Path;
 use std::process::ExitCode;
@@ -49,12 +52,29 @@ pub fn main() -> ExitCode {
 }
 
 async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
-    let own = node::root::find(Path::new(Places::CONFIG_DIR), cli.named_masters().as_deref());
-    let masters = own.as_ref().map_or_else(|| cli.masters(), |root| vec![root.master.to_string()]);
+    let is_local = matches!(
+        cli.verb,
+        Verb::Dev(_)
+            | Verb::Init(_)
+            | Verb::Join(_)
+            | Verb::Reset(_)
+            | Verb::Login(_)
+            | Verb::Context(_)
+            | Verb::Version
+            | Verb::Completions { .. }
+    );
+    let context = if is_local { None } else { contexts::activate(cli.named_masters().as_deref())? };
+    let named = cli.named_masters().or_else(|| context.as_ref().map(|(_, it)| it.masters.clone()));
+    let own = context
+        .is_none()
+        .then(|| node::root::find(Path::new(Places::CONFIG_DIR), named.as_deref()))
+        .flatten();
+    let masters =
+        own.as_ref().map(|root| vec![root.master.to_string()]).or(named).unwrap_or_else(|| cli.masters());
     if let Some(root) = own {
         credentials::set(Some(root.credentials));
     }
-    let cluster = cmd::Cluster::new(masters, out);
+    let cluster = cmd::Cluster { context: context.map(|(name, _)| name), ..cmd::Cluster::new(masters, out) };
     let (needs, user) = (cmd::auth::advice::needs(&cli.verb), cmd::auth::advice::user(&cli.verb));
     match Box::pin(execute(cli, cluster.clone(), out)).await {
         Err(failure) => Err(cmd::auth::advice::refine(&cluster, needs, user, failure).await),
@@ -65,7 +85,19 @@ async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
 async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail::Failure> {
     let named = cli.named_masters();
     match cli.verb {
-        Verb::Dev(args) => return cmd::dev::dev(args, out).await,
+        Verb::Dev(args) => {
+            if let Some(name) = contexts::Contexts::load().ok().and_then(|it| it.selected()) {
+                tell!(
+                    "proffer: warning: other commands go to the context {name}; set PROFFER_MASTER to reach this cluster"
+                );
+            }
+            return cmd::dev::dev(args, out).await;
+        }
+        Verb::Login(args) => cmd::context::login(args, out).await?,
+        Verb::Context(verb) => cmd::context::context(verb, out)?,
+        Verb::Whoami => cmd::context::whoami(&cluster, out).await?,
+        Verb::Apply(args) => return Box::pin(cmd::service::apply::apply(&cluster, &args, out)).await,
+        Verb::PortForward(args) => Box::pin(cmd::interactive::forward::forward(&cluster, &args, out)).await?,
         Verb::Init(args) => cmd::init::init(args, out).await?,
         Verb::Join(args) => cmd::join::join(args, out).await?,
         Verb::Reset(args) => cmd::reset::reset(args, named, out).await?,

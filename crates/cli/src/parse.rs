@@ -22,6 +22,16 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     parse_duration_ms(text).map(Duration::from_millis)
 }
 
+/// A wall time in milliseconds since 1970: RFC 3339, or a duration before now.
+pub(crate) fn past_moment(text: &str) -> Result<u64, String> {
+    match proffer_records::text::parse_time(text) {
+        Some(at_ms) => Ok(at_ms),
+        None => parse_duration_ms(text)
+            .map(|ms| proffer_records::text::now_ms().saturating_sub(ms))
+            .map_err(|why| format!("{why}; a time is written as in 2026-12-24T02:00:00Z")),
+    }
+}
+
 /// A wall time in milliseconds since 1970: RFC 3339, or a duration from now.
 pub(crate) fn moment(text: &str) -> Result<u64, String> {
     if let Ok(ahead_ms) = parse_duration_ms(text) {

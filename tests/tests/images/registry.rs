@@ -47,7 +47,7 @@ pub(crate) struct Registry {
 
 #[derive(Default)]
 struct State {
-    served: Served,
+    served: std::sync::Mutex<Served>,
     /// Whether requests need the user `a` with the password `b`.
     private: AtomicBool,
     /// The answer to whoever asks for a layer.
@@ -71,7 +71,7 @@ impl Registry {
         let mut served = Served::new();
         images.iter().for_each(|image| serve(image, &mut served));
         served.insert("/files/tool".to_owned(), ("file", TOOL.into()));
-        let state = Arc::new(State { served, ..State::default() });
+        let state = Arc::new(State { served: served.into(), ..State::default() });
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port of the loopback");
         let address = listener.local_addr().expect("it is bound").to_string();
         let serving = state.clone();
@@ -81,6 +81,11 @@ impl Registry {
             }
         });
         Self { address, state }
+    }
+
+    /// Moves the tag `1` of an image's name. The earlier one stays available by its digest.
+    pub(crate) fn push(&self, image: &Parts) {
+        serve(image, &mut self.state.served.lock().unwrap());
     }
 
     pub(crate) fn image(&self, name: &str) -> String {
@@ -136,7 +141,8 @@ async fn answer(mut stream: TcpStream, state: Arc<State>) {
         let _ = stream.write_all(head.as_bytes()).await;
         return;
     }
-    let found = state.served.get(path);
+    let found = state.served.lock().unwrap().get(path).cloned();
+    let found = found.as_ref();
     if path.contains("/blobs/") && found.is_some_and(|(kind, _)| *kind == "layer") {
         loop {
             let mut released = std::pin::pin!(state.released.notified());

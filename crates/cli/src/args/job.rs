@@ -92,7 +92,7 @@ pub(crate) enum JobVerb {
 
 #[derive(Debug, Args)]
 pub(crate) struct JobId {
-    /// The job's id, as in backup or eng.backup.
+    /// The job's id, as in backup, eng/backup or eng.backup.
     #[arg(value_name = "ID", value_parser = job_id)]
     pub(crate) job: String,
 }
@@ -185,11 +185,12 @@ pub(crate) struct CreateArgs {
 
 /// Checks only what keeps the id one segment of a path. The daemon decides what is valid.
 pub(crate) fn job_id(text: &str) -> Result<String, String> {
+    let text = text.strip_prefix('/').filter(|it| it.contains('/')).unwrap_or(text).replace('/', ".");
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let valid = text.bytes().next().is_some_and(is_plain)
         && text.bytes().all(|byte| is_plain(byte) || b".-".contains(&byte));
     valid
-        .then(|| text.into())
+        .then_some(text)
         .ok_or_else(|| "expected a-z, 0-9, hyphens and dots, as in eng.nightly-backup".into())
 }
 

@@ -232,9 +232,13 @@ fn indexes(text: &str) -> Result<Indexes, String> {
     Ok(Indexes(ranges.into_iter().flatten().collect()))
 }
 
-/// The name of an installation, which may be qualified by its role, as in `kafka.eng`.
+/// The name of an installation, which may be qualified by its role, as in `eng/kafka` or `kafka.eng`.
 pub(crate) fn installation(text: &str) -> Result<String, String> {
-    text.split('.').map(word).collect::<Result<Vec<_>, _>>().map(|labels| labels.join("."))
+    text.rsplit('/')
+        .flat_map(|it| it.split('.'))
+        .map(word)
+        .collect::<Result<Vec<_>, _>>()
+        .map(|labels| labels.join("."))
 }
 
 /// A name that is safe in a path and a URL.

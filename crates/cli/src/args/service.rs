@@ -6,14 +6,14 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use proffer_marathon::{PathId, Version};
 
-use super::{ProgramArgs, RunArgs, Stream};
+use super::{OutputArgs, ProgramArgs, RunArgs};
 use crate::parse;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceVerb {
     /// Create or update services from Marathon's JSON or from a Compose file.
     ///
-    /// A JSON file holds an app, a pod, a group, a list of them, or the output of Marathon's /v2/groups. It is applied
+    /// A JSON or YAML file holds an app, a pod, a group, a list of them, or the output of Marathon's /v2/groups. It is applied
     /// entirely or not at all. Services that it does not name are not changed.
     ///
     /// A Compose project becomes the group /PROJECT, with one service for each of its own. If any of it is not
@@ -33,6 +33,11 @@ pub(crate) enum ServiceVerb {
                             proffer service run files --ports 1 -- sh -c 'python3 -m http.server $PORT0'"
     )]
     Run(Box<ServiceRunArgs>),
+    /// Change some fields of a service, and keep all others.
+    #[command(
+        after_help = "Example:\n  proffer service update eng/web --image registry.example/web:2 --wait"
+    )]
+    Update(UpdateArgs),
     /// List services.
     #[command(alias = "ls")]
     List,
@@ -228,9 +233,42 @@ pub(crate) struct AddArgs {
     /// Let new volumes of a Compose project start empty, although release 0.4 has left its data elsewhere.
     #[arg(long)]
     pub(crate) start_empty: bool,
+    /// Deploy an image tag that has moved, even if the definition is unchanged.
+    #[arg(long)]
+    pub(crate) pull: bool,
     /// Print what would change, field by field, and change nothing.
     #[arg(long, conflicts_with = "wait")]
     pub(crate) dry_run: bool,
+    #[command(flatten)]
+    pub(crate) change: ChangeArgs,
+}
+
+#[derive(Debug, Args)]
+#[command(group(clap::ArgGroup::new("fields").required(true).multiple(true).args(["image", "env", "unset_env", "cpus", "mem", "pull"])))]
+pub(crate) struct UpdateArgs {
+    #[command(flatten)]
+    pub(crate) id: ServiceId,
+    /// The new image.
+    #[arg(long, value_name = "REF", value_parser = parse::id)]
+    pub(crate) image: Option<String>,
+    /// Set an environment variable; may be repeated. K alone takes its value from your environment.
+    #[arg(short, long, value_name = "K=V", value_parser = parse::env)]
+    pub(crate) env: Vec<(String, String)>,
+    /// Remove an environment variable; may be repeated.
+    #[arg(long, value_name = "K")]
+    pub(crate) unset_env: Vec<String>,
+    /// CPUs per instance, as in 0.5.
+    #[arg(long, value_name = "N", value_parser = parse::cpus)]
+    pub(crate) cpus: Option<u64>,
+    /// Memory per instance, as in 512MiB.
+    #[arg(short, long, alias = "memory", value_name = "SIZE", value_parser = parse::size)]
+    pub(crate) mem: Option<u64>,
+    /// The container to change in a pod that has several.
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) container: Option<String>,
+    /// Deploy an image tag that has moved, even if the definition is unchanged.
+    #[arg(long)]
+    pub(crate) pull: bool,
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
 }
@@ -262,21 +300,11 @@ pub(crate) struct RemoveArgs {
 pub(crate) struct ServiceLogsArgs {
     #[command(flatten)]
     pub(crate) id: ServiceId,
-    /// Follow the output, also of tasks that start later, until the service is removed.
-    #[arg(short, long)]
-    pub(crate) follow: bool,
-    /// Print only this stream.
-    #[arg(long, value_enum)]
-    pub(crate) stream: Option<Stream>,
-    /// Start with the last N lines of each stream of each task.
-    #[arg(short = 'n', long, value_name = "N")]
-    pub(crate) tail: Option<usize>,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
     /// Print the output of the instance that ended last, instead of those that run.
     #[arg(short, long, conflicts_with = "follow")]
     pub(crate) previous: bool,
-    /// Print only the output of this last period, as in 10m or 1h, also of tasks that have ended in it.
-    #[arg(long, value_name = "TIME", value_parser = parse::duration, conflicts_with = "tail")]
-    pub(crate) since: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -317,6 +345,9 @@ pub(crate) struct ServiceRunArgs {
     /// Give each instance a persistent volume of its own, as in /data=10GiB. May be repeated.
     #[arg(long = "persistent", value_name = "PATH=SIZE", value_parser = claim)]
     pub(crate) claims: Vec<(String, u64)>,
+    /// Deploy an image tag that has moved, even if the definition is unchanged.
+    #[arg(long)]
+    pub(crate) pull: bool,
     #[command(flatten)]
     pub(crate) change: ChangeArgs,
     #[command(flatten)]

@@ -40,8 +40,8 @@ pub(crate) struct TopArgs {
                   tar c . | proffer exec -i web -- tar x"
 )]
 pub(crate) struct ExecArgs {
-    /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
-    #[arg(value_parser = parse::task)]
+    /// A service, job or package, as in eng/web; or TASK, or FRAMEWORK/TASK.
+    #[arg(value_name = "ID", value_parser = parse::task)]
     pub(crate) task: TaskName,
     #[command(flatten)]
     pub(crate) program: ProgramArgs,
@@ -93,16 +93,16 @@ pub(crate) struct PsArgs {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LogsArgs {
-    /// TASK, or FRAMEWORK/TASK if the name is ambiguous.
-    #[arg(value_parser = parse::task)]
+    /// A service, job or package, as in eng/web; or TASK, or FRAMEWORK/TASK.
+    #[arg(value_name = "ID", value_parser = parse::task)]
     pub(crate) task: TaskName,
     #[command(flatten)]
     pub(crate) output: OutputArgs,
 }
 
-#[derive(Clone, Copy, Debug, Args)]
+#[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct OutputArgs {
-    /// Follow the output until the task exits.
+    /// Follow the output until the task exits. For a service, also that of tasks that start later.
     #[arg(short, long)]
     pub(crate) follow: bool,
     /// Print only this stream.
@@ -111,6 +111,31 @@ pub(crate) struct OutputArgs {
     /// Start with the last N lines of each stream.
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) tail: Option<usize>,
+    /// Print only what was written since then, as in 10m or 2026-12-24T02:00:00Z. For a service, also by tasks that have ended.
+    #[arg(long, value_name = "TIME", value_parser = parse::past_moment)]
+    pub(crate) since: Option<u64>,
+    /// Start each line with the time at which it was written, in UTC.
+    #[arg(short, long)]
+    pub(crate) timestamps: bool,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Examples:\n  proffer port-forward eng/db 5432\n  proffer port-forward eng/web 8080:http"
+)]
+pub(crate) struct PortForwardArgs {
+    /// A service, job or package, as in eng/web; or TASK, or FRAMEWORK/TASK.
+    #[arg(value_name = "ID", value_parser = parse::task)]
+    pub(crate) task: TaskName,
+    /// PORT is the number in the container, or a port's name. LOCAL is the same number by default; 0 chooses a free one.
+    #[arg(value_name = "[LOCAL:]PORT", required = true)]
+    pub(crate) ports: Vec<crate::cmd::interactive::forward::Mapping>,
+    /// A service's instance, as in `service exec` [default: a healthy one].
+    #[arg(long, value_name = "INSTANCE")]
+    pub(crate) instance: Option<String>,
+    /// A container of a pod, or a pod of a package [default: one with the port, the leader if there is one].
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) container: Option<String>,
 }
 
 #[derive(Clone, Debug, Args)]
@@ -124,9 +149,11 @@ pub(crate) struct AttachArgs {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Examples:\n  proffer cp web:results ./results\n  proffer cp web:core - | file -\n  \
+#[command(
+    after_help = "Examples:\n  proffer cp eng/web:/etc/nginx ./nginx\n  proffer cp web:core - | file -\n  \
                   proffer cp ./input web:\n\nA task name may contain colons, and the longest match is used: \
-                  write web:./a:b for the file a:b of task web.")]
+                  write web:./a:b for the file a:b of task web."
+)]
 pub(crate) struct CpArgs {
     /// Source path.
     #[arg(value_name = "FROM", value_parser = crate::cmd::interactive::copy::place)]
@@ -187,10 +214,10 @@ pub(crate) enum TaskVerb {
         #[arg(long)]
         all: bool,
     },
-    /// Copy files and directories from or to a task's sandbox.
+    /// Copy files and directories from or to a task.
     ///
-    /// One side is TASK:PATH, relative to the sandbox; the other is a local path, or `-` for stdout. Symbolic links and
-    /// special files are skipped and reported.
+    /// One side is ID:PATH, absolute in the container or relative to the sandbox. The other is a local path, or `-` for stdout.
+    /// Symbolic links and special files are skipped and reported.
     Cp(CpArgs),
     /// Kill tasks: SIGTERM, then SIGKILL after a grace period.
     ///

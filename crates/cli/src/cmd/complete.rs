@@ -227,6 +227,7 @@ fn known(place: &Place<'_>) -> Vec<(String, String)> {
 
 fn cluster(place: &Place<'_>) -> Cluster {
     Cluster {
+        context: None,
         masters: place.masters.clone(),
         admin: AdminClient::new(&place.masters).with_deadline(PATIENCE),
         quiet: true,
@@ -401,7 +402,10 @@ mod tests {
             complete("").contains(&"events".to_owned()) && !complete("").iter().any(|v| v.starts_with('_'))
         );
         assert_eq!(complete("task e"), ["exec", "explain"]);
-        assert_eq!((complete("lo"), complete("logs --ta")), (vec!["logs".into()], vec!["--tail".into()]));
+        assert_eq!(
+            (complete("lo"), complete("logs --ta")),
+            (vec!["login".into(), "logs".into()], vec!["--tail".into()])
+        );
         assert_eq!(complete("task logs --fol"), ["--follow"]);
         assert_eq!(complete("task logs --stream st"), ["stderr", "stdout"]);
         assert_eq!(complete("task logs --stream=stdo"), ["--stream=stdout"]);

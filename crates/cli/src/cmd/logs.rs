@@ -7,9 +7,12 @@ use proffer_types::{FrameworkId, TaskId};
 
 use super::Cluster;
 use super::run::output::{Cut, Printer, Sink};
+use crate::args::job::{JobId, JobLogsArgs};
+use crate::args::service::{ServiceId, ServiceLogsArgs};
 use crate::args::{LogsArgs, OutputArgs, Stream};
 use crate::fail::Failure;
-use crate::ids::{self, Use};
+use crate::ids::Use;
+use crate::target::{self, Target};
 
 /// How long `logs` tries again while nothing can be read.
 pub(super) const PATIENCE: Duration = Duration::from_secs(10);
@@ -19,8 +22,24 @@ pub(super) const PATIENCE_FOLLOWING: Duration = Duration::from_secs(60);
 const TAIL_BYTES: i64 = 64 << 10;
 
 pub(crate) async fn logs(cluster: &Cluster, args: LogsArgs) -> Result<(), Failure> {
-    let (framework, task) = ids::task(cluster, &args.task, Use::Read).await?;
-    print(cluster, framework, task, args.output).await
+    let output = args.output;
+    match target::find(cluster, &args.task, Use::Read).await? {
+        Target::Task(framework, task) => print(cluster, framework, task, output).await,
+        Target::Service(service, _) | Target::Group(service, _) => {
+            Box::pin(super::service::logs::logs(
+                cluster,
+                ServiceLogsArgs { id: ServiceId { service }, output, previous: false },
+            ))
+            .await
+        }
+        Target::Job(job, _) => {
+            Box::pin(super::job::logs::logs(
+                cluster,
+                JobLogsArgs { id: JobId { job }, run: None, index: None, attempt: None, output },
+            ))
+            .await
+        }
+    }
 }
 
 /// Prints both streams of a task, or the chosen one.
@@ -31,6 +50,23 @@ pub(super) async fn print(
     args: OutputArgs,
 ) -> Result<(), Failure> {
     let (printer, done) = Printer::start();
+    let result = tokio::select! {
+        result = read_streams(cluster, framework, &task, args, |stream| Sink::new(printer.clone(), stream, Cut::Bytes)) => result,
+        // Without a reader of our output there is nothing left to do, even if a stream is silent.
+        () = printer.closed() => Ok(()),
+    };
+    drop(printer);
+    done.wait().await?;
+    result
+}
+
+pub(super) async fn read_streams(
+    cluster: &Cluster,
+    framework: FrameworkId,
+    task: &TaskId,
+    args: OutputArgs,
+    sink: impl Fn(LogStream) -> Sink,
+) -> Result<(), Failure> {
     let read = async |stream: LogStream, wanted: bool| {
         if !wanted {
             return Ok(());
@@ -38,17 +74,23 @@ pub(super) async fn print(
         let patience = if args.follow { PATIENCE_FOLLOWING } else { PATIENCE };
         let mut request =
             LogRequest { framework, task: task.clone(), stream, offset: 0, follow: args.follow, patience };
-        let mut sink = Sink::new(printer.clone(), stream, Cut::Bytes);
+        let mut sink = sink(stream);
         if let Some(lines) = args.tail {
             let (last, end) = tail(cluster, &request, lines).await?;
-            sink.write(&last).await;
-            if !args.follow {
+            request.offset = end;
+            if args.timestamps || args.since.is_some() {
+                request.offset -= last.len() as i64;
+            } else if !sink.write(&last).await || !args.follow {
                 sink.end().await;
                 return Ok(());
             }
-            request.offset = end;
         }
-        sink.copy(LogReader::new(cluster.admin.clone(), request)).await
+        let mut reader =
+            args.since.into_iter().fold(LogReader::new(cluster.admin.clone(), request), LogReader::since_ms);
+        if args.timestamps {
+            (reader, sink) = (reader.with_times(), sink.with_times());
+        }
+        sink.copy(reader).await
     };
     let both = async {
         tokio::join!(
@@ -56,13 +98,7 @@ pub(super) async fn print(
             read(LogStream::Stderr, args.stream != Some(Stream::Stdout)),
         )
     };
-    let (stdout, stderr) = tokio::select! {
-        both = both => both,
-        // Without a reader of our output there is nothing left to do, even if a stream is silent.
-        () = printer.closed() => (Ok(()), Ok(())),
-    };
-    drop(printer);
-    done.wait().await?;
+    let (stdout, stderr) = Box::pin(both).await;
     stdout.and(stderr)
 }
 

@@ -7,6 +7,7 @@ pub(crate) mod auth;
 mod backup;
 pub(crate) mod cluster;
 pub(crate) mod complete;
+pub(crate) mod context;
 pub(crate) mod dev;
 pub(crate) mod events;
 pub(crate) mod executor;
@@ -47,11 +48,13 @@ pub(crate) struct Cluster {
     pub(crate) admin: AdminClient,
     /// Whether notices are unwanted.
     pub(crate) quiet: bool,
+    /// The stored context that is in use.
+    pub(crate) context: Option<String>,
 }
 
 impl Cluster {
     pub(crate) fn new(masters: Vec<String>, out: &Out) -> Self {
-        Self { admin: AdminClient::new(&masters), masters, quiet: out.is_quiet() }
+        Self { admin: AdminClient::new(&masters), masters, quiet: out.is_quiet(), context: None }
     }
 
     /// The tag in this cluster's ids, known after the first answer.

@@ -13,7 +13,9 @@ mod table;
 mod volume;
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io::{IsTerminal, Write};
+use std::sync::Mutex;
 
 use serde::Serialize;
 
@@ -186,6 +188,14 @@ fn line(value: &impl Serialize) -> String {
 
 fn pretty(value: &impl Serialize) -> String {
     serde_json::to_string_pretty(value).expect("rows have text keys and finite numbers only") + "\n"
+}
+
+/// Prints a warning once, although a command may check its input several times.
+pub(crate) fn warn(warning: &str) {
+    static SEEN: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    if SEEN.lock().is_ok_and(|mut seen| seen.insert(warning.into())) {
+        tell!("proffer: warning: {}", text::clean(warning));
+    }
 }
 
 /// Writes to stdout; `false` if its reader has closed it, which is not an error.

@@ -1,6 +1,6 @@
 //! The result of a dry run.
 
-use proffer_marathon::preview::{Action, Effect, Field, Preview};
+use proffer_marathon::preview::{Action, Effect, Field, HIDDEN, Preview};
 
 use super::text::clean;
 
@@ -16,12 +16,20 @@ pub(crate) fn text(preview: &Preview) -> String {
     lines.iter().map(|line| clean(line) + "\n").collect()
 }
 
-fn effect(kind: &str, effect: &Effect) -> Vec<String> {
-    let field = |Field { path, old, new }: &Field| match (old.is_null(), new.is_null()) {
-        (true, _) => format!("  + {path}: {new}"),
-        (_, true) => format!("  - {path}: {old}"),
-        _ => format!("  ~ {path}: {old} -> {new}"),
+pub(crate) fn field(Field { path, old, new }: &Field) -> String {
+    let (sign, values) = match (old.is_null(), new.is_null()) {
+        (true, _) => ('+', new.to_string()),
+        (_, true) => ('-', old.to_string()),
+        _ => ('~', format!("{old} -> {new}")),
     };
+    if old == HIDDEN || new == HIDDEN {
+        format!("  {sign} {path}")
+    } else {
+        format!("  {sign} {path}: {values}")
+    }
+}
+
+pub(crate) fn effect(kind: &str, effect: &Effect) -> Vec<String> {
     let title = format!("{kind}{} {}", effect.id, effect.summary());
     [title].into_iter().chain(effect.fields.iter().map(field)).collect()
 }

@@ -144,7 +144,7 @@ impl Record for Volume {
 
 impl Record for VersionInfo {
     const PLURAL: &'static str = "versions";
-    const COLUMNS: &'static [&'static str] = &["VERSION", "CURRENT", "INSTANCES", "CHANGED"];
+    const COLUMNS: &'static [&'static str] = &["VERSION", "CURRENT", "INSTANCES", "CHANGED", "IMAGE"];
     const OPTIONAL: &'static [&'static str] = &["INSTANCES"];
 
     fn id(&self) -> String {
@@ -161,6 +161,18 @@ impl Record for VersionInfo {
             ("current", yes_no(self.current).into()),
             ("instances", self.instances.to_string()),
             ("changed", or_dash(clean(&self.changed.join(",")))),
+            (
+                "image",
+                or_dash(clean(
+                    &Vec::from_iter(
+                        self.resolved_images
+                            .iter()
+                            .filter_map(|it| it.split_once('@'))
+                            .map(|(tag, digest)| format!("{tag}@{digest:.19}")),
+                    )
+                    .join(","),
+                )),
+            ),
         ]
     }
 }
@@ -246,6 +258,7 @@ pub(super) fn tasks_below<'a>(
 /// Prints a service with its tasks.
 pub(crate) fn show_service(out: &Out, detail: &ServiceDetail) -> Result<(), Failure> {
     let mut lines = detail.service.details();
+    lines.extend(detail.resolved_images.iter().map(|it| ("digest", clean(it))));
     lines.extend(setup_lines(&detail.setup));
     if detail.explanation.cause != Cause::None {
         lines.push(("waiting", one_line(&detail.explanation.message)));

@@ -14,7 +14,7 @@ const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["cli", "containerizer", "executor", "launcher", "disks", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
-const TOOLS: [(Needed, &[&str]); 28] = [
+const TOOLS: [(Needed, &[&str]); 29] = [
     (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
     (("sh", "dash", "as the command of tasks"), ALL),
     (("git", "git", "to list the repository's files"), &["xtask"]),
@@ -33,6 +33,7 @@ const TOOLS: [(Needed, &[&str]); 28] = [
     (("haproxy", "haproxy", "as the edge proxy"), &["cli", "services", "tests"]),
     (("/usr/lib/cni/host-local", "containernetworking-plugins", "as CNI plugins"), CLUSTERS),
     (("musl-gcc", "musl-tools", "to resolve names as Alpine's programs do"), CLUSTERS),
+    (("rsyslogd", "rsyslog", "to ship logs as the manual does"), CLUSTERS),
     (("jq", "jq", "to run the API tutorial"), CLUSTERS),
     (("npm", "npm", "to fetch a stock gRPC client"), CLUSTERS),
     (("chromium", "chromium", "to open the dashboard"), CLUSTERS),

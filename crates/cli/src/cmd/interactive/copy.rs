@@ -57,17 +57,22 @@ fn readings(text: &str) -> Vec<(TaskName, &str)> {
     read.filter_map(|(name, path)| Some((name.ok().filter(is_possible)?, path))).collect()
 }
 
-/// Whether a task can have this name: ids of frameworks have no colons, and names no `/`.
+/// Whether a task can have this name: ids of frameworks have no colons, and the paths of services have none either.
 fn is_possible(name: &TaskName) -> bool {
-    !name.task.contains('/') && name.framework.as_ref().is_none_or(|framework| !framework.contains(':'))
+    !(name.task.contains('/') && name.task.contains(':'))
+        && name.framework.as_ref().is_none_or(|framework| !framework.contains(':'))
 }
 
 /// The task and the path that `given` names. The longest name that a task has is taken.
 async fn find(cluster: &Cluster, given: &str, how: Use) -> Result<(FrameworkId, TaskId, String), Failure> {
     let readings = readings(given);
     for (name, path) in &readings {
-        if let Some((framework, task)) = ids::whole_name(cluster, name).await? {
-            return Ok((framework, task, (*path).to_owned()));
+        match ids::whole_name(cluster, name).await {
+            Ok(Some((framework, task))) => return Ok((framework, task, (*path).to_owned())),
+            Err(failure) if failure.code == Code::Unavailable || name.framework.is_none() => {
+                return Err(failure);
+            }
+            _ => {}
         }
         // What was meant for `web:blue:` must not be written to `web`, because `web:blue` is gone.
         if how == Use::Change {
@@ -76,8 +81,10 @@ async fn find(cluster: &Cluster, given: &str, how: Use) -> Result<(FrameworkId, 
     }
     let (name, path) =
         if how == Use::Change { readings.first() } else { readings.last() }.expect("it was checked");
-    match ids::task(cluster, name, how).await {
-        Ok((framework, task)) => Ok((framework, task, (*path).to_owned())),
+    match crate::target::find(cluster, name, how).await {
+        Ok(target) => {
+            target.task(cluster).await.map(|(framework, task)| (framework, task, (*path).to_owned()))
+        }
         Err(failure) => Err(match readings.last() {
             Some((shorter, path)) if readings.len() > 1 => {
                 let hint = format!("for the path `{path}` in task `{shorter}` write {shorter}:./{path}");
@@ -242,7 +249,7 @@ mod tests {
         for local in ["./a:b", "/a:b", "a", "-"] {
             assert_eq!(place(local), Ok(Place::Local(local.into())));
         }
-        for wrong in [":a", "", "fw_1/:a", "a/b/c:d"] {
+        for wrong in [":a", "", "fw_1/:a"] {
             assert!(place(wrong).is_err(), "{wrong}");
         }
     }

@@ -13,7 +13,7 @@ use super::{keyboard, once_running};
 use crate::args::{ExecArgs, ProgramArgs};
 use crate::cmd::Cluster;
 use crate::fail::{Code, Failure};
-use crate::ids::{self, Use};
+use crate::ids::Use;
 use crate::render::{tell, text};
 
 /// After so many interrupts the user wants to leave, not to signal the program.
@@ -26,7 +26,8 @@ const END_PATIENCE: Duration = Duration::from_secs(3);
 const RUNNING_PATIENCE: Duration = Duration::from_millis(500);
 
 pub(crate) async fn exec(cluster: &Cluster, args: ExecArgs) -> Result<u8, Failure> {
-    let (framework, task) = ids::task(cluster, &args.task, Use::Change).await?;
+    let (framework, task) =
+        crate::target::find(cluster, &args.task, Use::Change).await?.task(cluster).await?;
     run(cluster, framework, task, args.program).await
 }
 

@@ -4,6 +4,7 @@ pub(crate) mod attach;
 pub(crate) mod copy;
 pub(crate) mod exec;
 pub(crate) mod files;
+pub(crate) mod forward;
 pub(crate) mod keyboard;
 mod local;
 pub(crate) mod terminal;

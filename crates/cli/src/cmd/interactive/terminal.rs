@@ -58,9 +58,22 @@ pub(crate) struct Keys {
 impl Keys {
     /// `None` where there is no keyboard.
     pub(crate) fn enter() -> Option<Self> {
+        Self::without(LocalModes::ICANON | LocalModes::ECHO)
+    }
+
+    /// Keeps line editing, for a password.
+    pub(crate) fn hidden_line() -> Option<Self> {
+        Self::without(LocalModes::ECHO)
+    }
+
+    pub(crate) async fn line(&mut self) -> Bytes {
+        self.typed.recv().await.unwrap_or_default()
+    }
+
+    fn without(modes: LocalModes) -> Option<Self> {
         let before = tcgetattr(std::io::stdin()).ok()?;
         let mut single = before.clone();
-        single.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);
+        single.local_modes.remove(modes);
         tcsetattr(std::io::stdin(), OptionalActions::Now, &single).ok()?;
         Some(Self { before, typed: input() })
     }

@@ -14,7 +14,7 @@ use crate::fail::{Code, Failure};
 use crate::render::text::clean;
 use crate::render::{job as render, tell};
 
-pub(super) async fn logs(cluster: &Cluster, args: JobLogsArgs) -> Result<(), Failure> {
+pub(crate) async fn logs(cluster: &Cluster, args: JobLogsArgs) -> Result<(), Failure> {
     let job = &args.id.job;
     let id = match args.run.clone() {
         Some(id) => id,

@@ -1,7 +1,7 @@
 //! `proffer job`
 
 mod create;
-mod logs;
+pub(super) mod logs;
 mod once;
 mod wait;
 
@@ -130,14 +130,26 @@ async fn call<T: DeserializeOwned>(
 
 /// The id and the definition in a file.
 fn read_file(path: &Path) -> Result<(String, Value), Failure> {
-    let definition = proffer_marathon::read_json(&super::service::read_file(path)?).unwrap_or_default();
+    let mut definition = proffer_marathon::read_json(&super::service::read_file(path)?).unwrap_or_default();
+    Ok((normalize(&mut definition)?, definition))
+}
+
+/// Writes the ids in a definition with dots, and returns its own.
+pub(super) fn normalize(definition: &mut Value) -> Result<String, Failure> {
     let id = match definition["id"].as_str() {
         Some(id) => job_id(id).map_err(|why| format!("/id: {why}")),
         None if definition.is_object() => Err("/id: a string is required".into()),
-        None => Err("/: expected one job, as an object".into()),
+        None => Err("/: expected one job, as an object; `proffer apply` takes several".into()),
     };
     let invalid = |why| Failure::new(Code::Usage, format!("the definition is not valid\n  {why}"));
-    Ok((id.map_err(invalid)?, definition))
+    let id = id.map_err(invalid)?;
+    definition["id"] = id.as_str().into();
+    for parent in definition.get_mut("dependencies").and_then(Value::as_array_mut).into_iter().flatten() {
+        if let Some(Ok(id)) = parent["id"].as_str().map(job_id) {
+            parent["id"] = id.into();
+        }
+    }
+    Ok(id)
 }
 
 async fn save(

@@ -301,5 +301,5 @@ async fn install_app(
     confirm("Install?", args.change.yes)?;
     let change =
         ChangeArgs { force: false, wait: WaitArgs { wait: true, timeout: args.change.wait.timeout } };
-    service::add(cluster, app.to_string().into_bytes(), change, out).await
+    service::add(cluster, app.to_string().into_bytes(), change, false, out).await
 }

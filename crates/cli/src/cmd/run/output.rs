@@ -107,11 +107,12 @@ pub(crate) struct Sink {
     cut: Cut,
     held: Vec<u8>,
     label: Vec<u8>,
+    has_times: bool,
 }
 
 impl Sink {
     pub(crate) fn new(printer: Printer, stream: LogStream, cut: Cut) -> Self {
-        Self { printer, stream, cut, held: Vec::new(), label: Vec::new() }
+        Self { printer, stream, cut, held: Vec::new(), label: Vec::new(), has_times: false }
     }
 
     /// Starts every line with `label`.
@@ -119,10 +120,30 @@ impl Sink {
         Self { label: label.into(), ..self }
     }
 
+    /// Starts every copied line with the time of its first byte, or with `-` if that is not known.
+    pub(crate) fn with_times(self) -> Self {
+        Self { has_times: true, ..self }
+    }
+
     /// Copies everything that `reader` reads. Output that is no longer kept is reported on stderr. Returns early if
     /// nothing can be written.
     pub(crate) async fn copy(&mut self, mut reader: LogReader) -> Result<(), Failure> {
-        while let Some(chunk) = reader.next().await? {
+        let mut starts_line = true;
+        while let Some(mut chunk) = reader.next().await? {
+            if self.has_times {
+                let mut stamped = Vec::new();
+                for line in chunk.data.split_inclusive(|byte| *byte == b'\n') {
+                    if std::mem::replace(&mut starts_line, line.ends_with(b"\n")) {
+                        let time = reader
+                            .written_ms(chunk.offset)
+                            .and_then(|ms| jiff::Timestamp::from_millisecond(ms as i64).ok());
+                        stamped.extend(time.map_or_else(|| "- ".into(), |it| format!("{it:.3} ")).bytes());
+                    }
+                    stamped.extend(line);
+                    chunk.offset += line.len() as u64;
+                }
+                chunk.data = stamped.into();
+            }
             if chunk.lost > 0 {
                 let text =
                     format!("proffer: {} bytes of {} are no longer kept\n", chunk.lost, self.stream.name());

@@ -85,7 +85,7 @@ pub(crate) async fn services(cluster: &Cluster) -> Result<Vec<Service>, Failure>
 }
 
 /// The apps and pods in a group, at any depth.
-pub(super) async fn members(cluster: &Cluster, group: &PathId) -> Result<Vec<PathId>, Failure> {
+pub(crate) async fn members(cluster: &Cluster, group: &PathId) -> Result<Vec<PathId>, Failure> {
     let all = services(cluster).await?.into_iter().filter(|it| it.kind != "package");
     Ok(all
         .filter_map(|it| it.id.parse::<PathId>().ok())

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use proffer_marathon::InstanceName;
 use proffer_marathon::status::{ServiceDetail, Task};
-use proffer_types::TaskState;
+use proffer_types::{FrameworkId, TaskId, TaskState};
 
 use super::logs::{framework, short, task_id};
 use crate::args::service::ServiceExecArgs;
@@ -15,18 +15,29 @@ use crate::render::text::clean;
 
 pub(super) async fn exec(cluster: &Cluster, args: ServiceExecArgs) -> Result<u8, Failure> {
     let detail: ServiceDetail = super::get(cluster, &args.id.service, "").await?;
-    let task = choose(&detail, args.instance.as_deref(), args.container.as_deref())?;
-    if detail.tasks.len() > 1 && args.instance.is_none() && !cluster.quiet {
+    let (framework, task) = select(cluster, &detail, args.instance.as_deref(), args.container.as_deref())?;
+    interactive::exec::run(cluster, framework, task, args.program).await
+}
+
+pub(crate) fn select(
+    cluster: &Cluster,
+    detail: &ServiceDetail,
+    instance: Option<&str>,
+    container: Option<&str>,
+) -> Result<(FrameworkId, TaskId), Failure> {
+    let leader = detail.tasks.iter().find(|it| it.leads).and_then(|it| it.container.as_deref());
+    let task = choose(detail, instance, container.or(leader))?;
+    if detail.tasks.len() > 1 && instance.is_none() && !cluster.quiet {
         tell!("proffer: using {} on {}", clean(&name(task)), clean(&task.host));
     }
-    interactive::exec::run(cluster, framework(&detail)?, task_id(&task.id)?, args.program).await
+    Ok((framework(detail)?, task_id(&task.id)?))
 }
 
 fn name(task: &Task) -> String {
     InstanceName::of(&task.id).map_or_else(|| short(&task.id), |name| name.to_string())
 }
 
-fn choose<'a>(
+pub(crate) fn choose<'a>(
     detail: &'a ServiceDetail,
     instance: Option<&str>,
     container: Option<&str>,
@@ -41,7 +52,7 @@ fn choose<'a>(
     if container.is_none() && containers.len() > 1 {
         let names = clean(&Vec::from_iter(containers).join(", "));
         return Err(Failure::new(Code::Usage, format!("{id} has several containers: {names}"))
-            .next("choose one with --container"));
+            .next(format!("choose one with --container in `proffer service exec`, or name a task of `proffer service show {id}`")));
     }
     let is_instance = |task: &Task, given: &str| {
         let given = given.trim_start_matches('#');

@@ -6,21 +6,20 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proffer_client::rows::TaskFilter;
-use proffer_client::{LogReader, LogRequest, LogStream};
 use proffer_marathon::status::ServiceDetail;
 use proffer_marathon::{InstanceName, PathId};
 use proffer_packages::plan::TaskName;
 use proffer_types::{FrameworkId, TaskId, TaskState};
 
 use super::api;
-use crate::args::Stream;
+use crate::args::OutputArgs;
 use crate::args::service::ServiceLogsArgs;
 use crate::cmd::Cluster;
-use crate::cmd::logs::{PATIENCE, PATIENCE_FOLLOWING, tail};
+use crate::cmd::logs::read_streams;
 use crate::cmd::run::output::{Cut, Printer, Sink};
 use crate::fail::{Code, Failure};
 use crate::render::tell;
-use crate::render::text::{clean, now_ms};
+use crate::render::text::clean;
 
 /// Most tasks that are read at once.
 const TASKS_MAX: usize = 50;
@@ -29,7 +28,7 @@ const FOLLOWED_MAX: usize = 100;
 /// How often `--follow` looks for new tasks.
 const POLL: Duration = Duration::from_secs(1);
 
-pub(super) async fn logs(cluster: &Cluster, args: ServiceLogsArgs) -> Result<(), Failure> {
+pub(crate) async fn logs(cluster: &Cluster, args: ServiceLogsArgs) -> Result<(), Failure> {
     let id = &args.id.service;
     let detail = match super::get(cluster, id, "").await {
         Err(failure) if failure.code == Code::NotFound && !api::members(cluster, id).await?.is_empty() => {
@@ -59,7 +58,7 @@ async fn read_group(cluster: &Cluster, args: &ServiceLogsArgs, printer: &Printer
     let read =
         async |id: &PathId| read_all(cluster, args, id, super::get(cluster, id, "").await?, printer).await;
     let mut members = api::members(cluster, group).await?;
-    if !args.follow {
+    if !args.output.follow {
         let mut failures = Vec::new();
         for id in &members {
             failures.extend(read(id).await.err());
@@ -127,12 +126,12 @@ fn unreachable(detail: &ServiceDetail) -> Option<String> {
         .then(|| format!("cannot read the output of tasks on unreachable agents: {}", clean(&hosts)))
 }
 
-pub(super) fn framework(detail: &ServiceDetail) -> Result<FrameworkId, Failure> {
+pub(crate) fn framework(detail: &ServiceDetail) -> Result<FrameworkId, Failure> {
     let parsed = FrameworkId::parse(&detail.framework);
     Ok(parsed.map_err(|_| Failure::new(Code::Failed, "proffer-services named no valid framework"))?.1)
 }
 
-pub(super) fn task_id(task: &str) -> Result<TaskId, Failure> {
+pub(crate) fn task_id(task: &str) -> Result<TaskId, Failure> {
     TaskId::new(task).map_err(|error| Failure::new(Code::Failed, format!("invalid task id: {error}")))
 }
 
@@ -178,8 +177,8 @@ async fn first_tasks(
         ids.push(last);
         return Ok(ids);
     }
-    let Some(since) = args.since else { return Ok(live) };
-    let is_recent = |at_ms: u64| Duration::from_millis(now_ms().saturating_sub(at_ms)) <= since;
+    let Some(since) = args.output.since else { return Ok(live) };
+    let is_recent = |at_ms: u64| at_ms >= since;
     live.retain(|id| detail.tasks.iter().any(|task| task.id == *id));
     let ended = ended(cluster, detail).await?.into_iter();
     let mut ids =
@@ -204,7 +203,7 @@ async fn read_all(
     let mut new = first_tasks(cluster, args, &detail).await?;
     let unreachable = unreachable(&detail).filter(|_| !args.previous);
     if let Some(what) = &unreachable {
-        if new.is_empty() && !args.follow {
+        if new.is_empty() && !args.output.follow {
             let next =
                 "output is kept on the agent: try again when `proffer agent list` shows it as connected";
             return Err(Failure::new(Code::Unavailable, what).next(next));
@@ -212,7 +211,7 @@ async fn read_all(
         tell!("proffer: {what}");
     }
     if !cluster.quiet && (!new.is_empty() || unreachable.is_none()) {
-        if new.is_empty() && args.since.is_some() {
+        if new.is_empty() && args.output.since.is_some() {
             tell!("proffer: no task of {id} has run in that period");
         } else if new.is_empty() {
             tell!("proffer: no task of {id} has started; see `proffer service explain {id}`");
@@ -225,17 +224,22 @@ async fn read_all(
         id.as_str().strip_prefix(args.id.service.as_str()).unwrap_or_default().trim_start_matches('/');
     let read = |task: String, last: Option<usize>| {
         let name = format!("{member} {}", if labelled { short(&task) } else { String::new() });
-        read_task(cluster, args, framework, task, clean(name.trim()), last, printer)
+        let label = if name.trim().is_empty() { String::new() } else { format!("[{}] ", clean(name.trim())) };
+        Box::pin(async move {
+            let sink = |stream| Sink::new(printer.clone(), stream, Cut::Lines).labelled(&label);
+            read_streams(cluster, framework, &task_id(&task)?, OutputArgs { tail: last, ..args.output }, sink)
+                .await
+        })
     };
-    if !args.follow {
+    if !args.output.follow {
         let mut result = Ok(());
         for task in new.into_iter().take(TASKS_MAX) {
-            result = result.and(read(task, args.tail).await);
+            result = result.and(read(task, args.output.tail).await);
         }
         return result;
     }
 
-    let (mut seen, mut readers, mut last) = (BTreeSet::new(), FuturesUnordered::new(), args.tail);
+    let (mut seen, mut readers, mut last) = (BTreeSet::new(), FuturesUnordered::new(), args.output.tail);
     loop {
         for task in new {
             if readers.len() < TASKS_MAX && seen.insert(task.clone()) {
@@ -271,44 +275,6 @@ fn notify(result: Result<(), Failure>) {
     if let Err(failure) = result {
         tell!("{failure}");
     }
-}
-
-async fn read_task(
-    cluster: &Cluster,
-    args: &ServiceLogsArgs,
-    framework: FrameworkId,
-    task: String,
-    name: String,
-    last: Option<usize>,
-    printer: &Printer,
-) -> Result<(), Failure> {
-    let label = if name.is_empty() { name } else { format!("[{name}] ") };
-    let task = task_id(&task)?;
-    let read = async |stream: LogStream, other: Stream| -> Result<(), Failure> {
-        if args.stream == Some(other) {
-            return Ok(());
-        }
-        let patience = if args.follow { PATIENCE_FOLLOWING } else { PATIENCE };
-        let mut request =
-            LogRequest { framework, task: task.clone(), stream, offset: 0, follow: args.follow, patience };
-        let mut sink = Sink::new(printer.clone(), stream, Cut::Lines).labelled(&label);
-        if let Some(lines) = last {
-            let (bytes, end) = tail(cluster, &request, lines).await?;
-            sink.write(&bytes).await;
-            if !args.follow {
-                sink.end().await;
-                return Ok(());
-            }
-            request.offset = end;
-        }
-        let reader = LogReader::new(cluster.admin.clone(), request);
-        sink.copy(args.since.into_iter().fold(reader, LogReader::max_age)).await
-    };
-    let (stdout, stderr) = Box::pin(async {
-        tokio::join!(read(LogStream::Stdout, Stream::Stderr), read(LogStream::Stderr, Stream::Stdout))
-    })
-    .await;
-    stdout.and(stderr)
 }
 
 /// `9d2e4b11` for `web.instance-…9d2e4b11._app.1`; in a pod, followed by the container's name. For a package, its pod.

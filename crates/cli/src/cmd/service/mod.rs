@@ -1,10 +1,12 @@
 //! `proffer service` and `proffer deployment`
 
 pub(crate) mod api;
+pub(crate) mod apply;
 mod compose;
-mod exec;
-mod logs;
+pub(crate) mod exec;
+pub(crate) mod logs;
 pub(super) mod run;
+mod update;
 mod wait;
 
 use std::io::Read;
@@ -36,18 +38,33 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
     match verb {
         ServiceVerb::Add(args) => match files::read(&args.files)? {
             Definition::Compose(files) => {
-                return Box::pin(compose::add(cluster, *files, &args, out)).await;
+                let done = Box::pin(compose::add(cluster, *files, &args)).await?;
+                print(done.changed.as_ref(), &done.record, &done.text, out)?;
+                return done.result;
             }
             Definition::Marathon(_) if args.prune => return Err(files::not_compose("--prune")),
             Definition::Marathon(_) if args.overwrite_files || args.start_empty => {
                 return Err(files::not_compose("--overwrite-files and --start-empty"));
             }
-            Definition::Marathon(json) if args.dry_run => dry_run(cluster, json, args.change, out).await?,
-            Definition::Marathon(json) => return add(cluster, json, args.change, out).await,
+            Definition::Marathon(json) if args.dry_run => {
+                dry_run(cluster, json, args.change, args.pull, out).await?
+            }
+            Definition::Marathon(json) => return add(cluster, json, args.change, args.pull, out).await,
         },
         ServiceVerb::Convert(args) => compose::convert(&args, out)?,
         ServiceVerb::Run(args) => {
-            return add(cluster, run::definition(&args)?.to_string().into_bytes(), args.change, out).await;
+            return add(
+                cluster,
+                run::definition(&args)?.to_string().into_bytes(),
+                args.change,
+                args.pull,
+                out,
+            )
+            .await;
+        }
+        ServiceVerb::Update(args) => {
+            return report(cluster, update::update(cluster, &args).await?, "updated", args.change.wait, out)
+                .await;
         }
         ServiceVerb::Scale { id, instances, change } => {
             let request =
@@ -206,7 +223,7 @@ async fn wipe(
 /// Checks only the syntax. The daemon decides what is valid, since it may be newer than this command.
 pub(super) fn read_file(path: &Path) -> Result<Vec<u8>, Failure> {
     let (name, bytes) = read_bytes(path)?;
-    check_json(&name, &bytes).map(|()| bytes)
+    crate::definitions::to_json(&name, bytes)
 }
 
 /// What messages call the file, and its content.
@@ -225,28 +242,34 @@ fn read_bytes(path: &Path) -> Result<(String, Vec<u8>), Failure> {
     Ok((name, bytes))
 }
 
-fn check_json(name: &str, bytes: &[u8]) -> Result<(), Failure> {
-    match proffer_marathon::read_json(bytes) {
-        Ok(_) => Ok(()),
-        Err(invalid) => Err(Failure::new(
-            Code::Usage,
-            format!("{name} is not valid JSON: {}", clean(&invalid.to_string())),
-        )),
-    }
-}
-
 pub(super) async fn add(
     cluster: &Cluster,
     definition: Vec<u8>,
     change: ChangeArgs,
+    pull: bool,
     out: &Out,
 ) -> Result<u8, Failure> {
-    report(cluster, apply(cluster, definition, change).await?, "applied", change.wait, out).await
+    report(
+        cluster,
+        submit(cluster, definition, change, &format!("&pull={pull}")).await?,
+        "applied",
+        change.wait,
+        out,
+    )
+    .await
 }
 
-async fn apply(cluster: &Cluster, definition: Vec<u8>, change: ChangeArgs) -> Result<Changed, Failure> {
-    api::call(cluster, request("POST", &format!("services?force={}", change.force)).with_json(definition))
-        .await
+async fn submit(
+    cluster: &Cluster,
+    definition: Vec<u8>,
+    change: ChangeArgs,
+    query: &str,
+) -> Result<Changed, Failure> {
+    api::call(
+        cluster,
+        request("POST", &format!("services?force={}{query}", change.force)).with_json(definition),
+    )
+    .await
 }
 
 async fn preview(
@@ -269,9 +292,10 @@ async fn dry_run(
     cluster: &Cluster,
     definition: Vec<u8>,
     change: ChangeArgs,
+    pull: bool,
     out: &Out,
 ) -> Result<(), Failure> {
-    let result = preview(cluster, definition, change, "").await?;
+    let result = preview(cluster, definition, change, &format!("&pull={pull}")).await?;
     for warning in &result.warnings {
         tell!("proffer: warning: {}", clean(warning));
     }
@@ -298,42 +322,52 @@ fn announce(
     more: Vec<String>,
     out: &Out,
 ) -> Result<(), Failure> {
-    for warning in &changed.warnings {
-        tell!("proffer: warning: {}", clean(warning));
+    print(Some(changed), record, &summary(changed, done, more), out)
+}
+
+/// With `--quiet`, prints only the deployment of a change.
+fn print(
+    changed: Option<&Changed>,
+    record: &impl serde::Serialize,
+    text: &str,
+    out: &Out,
+) -> Result<(), Failure> {
+    match changed.filter(|_| out.is_quiet() && out.format() == Format::Table) {
+        Some(changed) => out.text(&changed.deployment.iter().map(|id| clean(id) + "\n").collect::<String>()),
+        None => out.said(record, text),
     }
-    if out.is_quiet() && out.format() == Format::Table {
-        out.text(&changed.deployment.iter().map(|id| clean(id) + "\n").collect::<String>())?;
-    } else {
-        let state = |id: &String| match changed.deployment {
-            _ if changed.created.contains(id) => "created",
-            _ if changed.skipped.contains(id) => "keeps its own number of instances",
-            Some(_) => done,
-            None => "unchanged",
-        };
-        let mut lines: Vec<String> = changed
-            .services
-            .iter()
-            .take(LISTED_MAX)
-            .map(|id| format!("{} {}", clean(id), state(id)))
-            .collect();
-        if changed.services.len() > LISTED_MAX {
-            lines.push(format!("and {} more services", changed.services.len() - LISTED_MAX));
+}
+
+/// Prints the warnings of a change, and describes it.
+fn summary(changed: &Changed, done: &str, more: Vec<String>) -> String {
+    changed.warnings.iter().for_each(|it| crate::render::warn(it));
+    let state = |id: &String| match changed.deployment {
+        _ if changed.created.contains(id) => "created",
+        _ if changed.skipped.contains(id) => "keeps its own number of instances",
+        Some(_) => done,
+        None => "unchanged",
+    };
+    let (mut lines, mut more_services) = (Vec::new(), 0);
+    for (at, id) in changed.services.iter().enumerate() {
+        let fields = changed.fields.get(id);
+        if at < LISTED_MAX || fields.is_some() {
+            lines.push(format!("{} {}", clean(id), state(id)));
+            lines.extend(fields.into_iter().flatten().map(|it| clean(&preview::field(it))));
+        } else {
+            more_services += 1;
         }
-        lines.extend(more);
-        let kept = &changed.kept_volumes;
-        lines.extend(kept.iter().take(LISTED_MAX).map(|name| format!("volume {} is kept", clean(name))));
-        if !kept.is_empty() {
-            let more = if kept.len() > LISTED_MAX {
-                format!("{} volumes in all; ", kept.len())
-            } else {
-                String::new()
-            };
-            lines.push(format!(
-                "{more}to delete the data and free the disk: proffer volume destroy ROLE/NAME"
-            ));
-        }
-        lines.extend(changed.deployment.iter().map(|id| format!("deployment {} started", clean(id))));
-        out.said(record, &if lines.is_empty() { "no service changed".into() } else { lines.join("\n") })?;
     }
-    Ok(())
+    if more_services > 0 {
+        lines.push(format!("and {more_services} more services"));
+    }
+    lines.extend(more);
+    let kept = &changed.kept_volumes;
+    lines.extend(kept.iter().take(LISTED_MAX).map(|name| format!("volume {} is kept", clean(name))));
+    if !kept.is_empty() {
+        let more =
+            if kept.len() > LISTED_MAX { format!("{} volumes in all; ", kept.len()) } else { String::new() };
+        lines.push(format!("{more}to delete the data and free the disk: proffer volume destroy ROLE/NAME"));
+    }
+    lines.extend(changed.deployment.iter().map(|id| format!("deployment {} started", clean(id))));
+    if lines.is_empty() { "no service changed".into() } else { lines.join("\n") }
 }

@@ -12,7 +12,7 @@ use crate::fail::{Code, Failure};
 use crate::parse::NetworkChoice;
 use crate::render::text::clean;
 
-fn mib(bytes: u64) -> f64 {
+pub(super) fn mib(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 

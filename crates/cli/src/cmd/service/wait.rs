@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use proffer_client::{LogRequest, LogStream};
 use proffer_marathon::status::{
     self, Cause, Changed, Deployment, DeploymentState, Progress, Service, ServiceDetail, Status,
 };
 
 use super::api::{self, request};
+use super::logs;
 use crate::cmd::Cluster;
+use crate::cmd::logs::tail;
 use crate::fail::{Code, Failure};
 use crate::render::text::clean;
 use crate::render::{service as render, tell};
@@ -26,17 +29,24 @@ const SETTLE: Duration = Duration::from_millis(500);
 const OUTAGE: Duration = Duration::from_secs(60);
 /// Services whose failures are read in one poll.
 const INSPECTED_MAX: usize = 3;
+/// What is shown of each stream of a failed task, and how long reading it may take.
+const OUTPUT_LINES: usize = 20;
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the exit code.
 pub(super) async fn wait(cluster: &Cluster, changed: &Changed, timeout: Duration) -> Result<u8, Failure> {
-    let mut waiter = Waiter { cluster, changed, services: BTreeMap::new() };
+    let mut waiter = Waiter { cluster, changed, services: BTreeMap::new(), started_ms: 0 };
     let Ok(result) = tokio::time::timeout(timeout, waiter.run()).await else {
         let unfinished = waiter.services.values().filter(|watch| !watch.is_done());
         let causes: String =
             unfinished.take(10).map(|watch| format!("\n  {}", render::progress(&watch.progress))).collect();
         tell!("proffer: timed out after {timeout:?}; the deployment continues{causes}");
+        waiter.show_output().await;
         return Ok(TIMED_OUT);
     };
+    if result.as_ref().is_err_and(|failure| failure.code == Code::Failed) {
+        waiter.show_output().await;
+    }
     result.map(|()| 0)
 }
 
@@ -77,6 +87,8 @@ struct Waiter<'a> {
     cluster: &'a Cluster,
     changed: &'a Changed,
     services: BTreeMap<String, Watch>,
+    /// When the deployment began.
+    started_ms: u64,
 }
 
 impl Waiter<'_> {
@@ -101,6 +113,58 @@ impl Waiter<'_> {
             .collect())
     }
 
+    /// Prints the last lines of the tasks that have failed or are not ready, because the log of a CI job is all that its reader has.
+    async fn show_output(&self) {
+        let show = async {
+            let is_late = |it: &&Service| {
+                it.status != Status::Running
+                    || self.services.get(&it.id).is_some_and(|watch| !watch.is_done())
+            };
+            let mut shown = 0;
+            for service in self.named().await?.iter().filter(is_late) {
+                let detail: ServiceDetail =
+                    api::call(self.cluster, request("GET", &format!("services{}", service.id))).await?;
+                let failed =
+                    detail.last_failure.as_ref().filter(|it| it.at_ms >= self.started_ms).map(|it| &it.task);
+                let is_unready = |it: &&status::Task| {
+                    it.current
+                        && it.started_ms.is_some()
+                        && (it.ready == Some(false)
+                            || (service.has_health_checks && it.healthy != Some(true)))
+                };
+                let Some(task) = failed.or_else(|| detail.tasks.iter().find(is_unready).map(|it| &it.id))
+                else {
+                    continue;
+                };
+                for stream in [LogStream::Stdout, LogStream::Stderr] {
+                    let request = LogRequest {
+                        framework: logs::framework(&detail)?,
+                        task: logs::task_id(task)?,
+                        stream,
+                        offset: 0,
+                        follow: false,
+                        patience: Duration::ZERO,
+                    };
+                    for line in
+                        String::from_utf8_lossy(&tail(self.cluster, &request, OUTPUT_LINES).await?.0).lines()
+                    {
+                        tell!("[{} {}] {:.1000}", clean(&service.id), stream.name(), clean(line));
+                    }
+                }
+                shown += 1;
+                if shown == INSPECTED_MAX {
+                    break;
+                }
+            }
+            Ok::<_, Failure>(())
+        };
+        if let Ok(Err(Failure { code: Code::Denied, what, .. })) =
+            tokio::time::timeout(OUTPUT_TIMEOUT, Box::pin(show)).await
+        {
+            tell!("proffer: cannot show its output: {what}");
+        }
+    }
+
     fn notify(&self, text: &str) {
         if !self.cluster.quiet {
             tell!("{text}");
@@ -123,7 +187,7 @@ impl Waiter<'_> {
                     }
                     Err(failure) => return Err(failure),
                 };
-            answered = Instant::now();
+            (answered, self.started_ms) = (Instant::now(), deployment.started_ms);
             match deployment.state {
                 DeploymentState::Succeeded => {
                     self.check_early_exits(&deployment).await?;
@@ -159,7 +223,7 @@ impl Waiter<'_> {
         let stuck = |what: String| {
             let id = clean(&deployment.id);
             Failure::new(Code::Failed, what)
-                .next(format!("the deployment continues: replace it with --force, or revert it with `proffer deployment cancel {id}`"))
+                .next(format!("the deployment continues: replace it with a corrected definition, or revert it with `proffer deployment cancel {id}`"))
         };
         for progress in &deployment.services {
             let watch = self.services.entry(progress.id.clone()).or_default();

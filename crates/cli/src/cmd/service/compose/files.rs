@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use proffer_compose::{Entry, FILE_BYTES_MAX, Host, Input, Project, Source};
+use proffer_compose::{Entry, FILE_BYTES_MAX, Host, Input, Project, Source, Step};
 use proffer_marathon::Problem;
 
 use crate::args::service::FileArgs;
-use crate::cmd::service::{check_json, read_bytes};
+use crate::cmd::service::read_bytes;
 use crate::fail::{Code, Failure};
 use crate::render::tell;
 use crate::render::text::clean;
@@ -16,7 +16,7 @@ use crate::render::text::clean;
 /// Most names that are read of one directory, which is more than can be copied.
 const NAMES_MAX: usize = 1_024;
 /// In Compose's order of preference.
-const STANDARD_NAMES: [&str; 4] =
+pub(in crate::cmd::service) const STANDARD_NAMES: [&str; 4] =
     ["compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml"];
 
 /// What the files hold.
@@ -27,7 +27,9 @@ pub(in crate::cmd::service) enum Definition {
 
 /// A Compose project that is yet to be translated.
 pub(in crate::cmd::service) struct Files {
-    pub(super) input: Input,
+    pub(in crate::cmd::service) input: Input,
+    /// The sets of `proffer apply`, by the ids of services and jobs.
+    pub(in crate::cmd::service) sets: BTreeMap<String, String>,
     pub(super) host: ThisMachine,
 }
 
@@ -75,11 +77,19 @@ fn source(path: &Path) -> Result<Source, Failure> {
     read_bytes(path).map(|(name, bytes)| Source { name, bytes })
 }
 
-fn is_compose(path: &Path, bytes: &[u8]) -> bool {
+pub(in crate::cmd::service) fn is_compose(path: &Path, bytes: &[u8]) -> bool {
     if let Ok(json) = proffer_marathon::read_json(bytes) {
         return json["services"].is_object() && json.get("id").is_none();
     }
     let text = proffer_marathon::decode(bytes).unwrap_or_default();
+    let has_ids = |it: &serde_json::Value| {
+        it.is_array() || ["id", "apps", "run"].iter().any(|key| it.get(key).is_some())
+    };
+    match proffer_compose::read_yaml(text.trim_start_matches('\u{feff}')) {
+        Ok(documents) if documents.iter().any(has_ids) => return false,
+        Err(_) if text.lines().any(|line| line.starts_with("id:")) => return false,
+        _ => {}
+    }
     path.extension().is_some_and(|it| it.eq_ignore_ascii_case("yaml") || it.eq_ignore_ascii_case("yml"))
         || text
             .trim_start_matches('\u{feff}')
@@ -133,11 +143,11 @@ pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failu
     if file != args.file {
         tell!("proffer: reading {}", first.name);
     } else if !is_compose(&file, &first.bytes) {
-        check_json(&first.name, &first.bytes)?;
+        let json = crate::definitions::to_json(&first.name, first.bytes)?;
         if args.project.is_some() || args.more.len() + args.profile.len() + args.env_file.len() > 0 {
             return Err(not_compose("several files, --project, --profile and --env-file"));
         }
-        return Ok(Definition::Marathon(first.bytes));
+        return Ok(Definition::Marathon(json));
     }
     for path in more.iter().filter(|path| !args.more.contains(path)) {
         tell!("proffer: also reading {}", clean(&path.to_string_lossy()));
@@ -156,25 +166,40 @@ pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failu
         env_files,
         ..Input::default()
     };
-    Ok(Definition::Compose(Box::new(Files { input, host: ThisMachine::default() })))
+    Ok(Definition::Compose(Box::new(Files { input, sets: BTreeMap::new(), host: ThisMachine::default() })))
 }
 
 impl Files {
-    pub(super) fn translate(&self) -> Result<Project, Failure> {
-        proffer_compose::translate(&self.input, &self.host).map_err(|refusals| {
+    /// A copy that reads the local trees again.
+    pub(in crate::cmd::service) fn again(&self) -> Self {
+        Self { input: self.input.clone(), sets: self.sets.clone(), host: ThisMachine::default() }
+    }
+
+    pub(in crate::cmd::service) fn translate(&self) -> Result<Project, Failure> {
+        let mut project = proffer_compose::translate(&self.input, &self.host).map_err(|refusals| {
             let lines =
                 String::from_iter(refusals.0.iter().map(|it| format!("\n  {}", clean(&it.to_string()))));
             Failure::new(
                 Code::Usage,
                 format!("the Compose project cannot be deployed, and nothing was changed{lines}"),
             )
-        })
+        })?;
+        let parts = project.steps.iter_mut().flat_map(|step| match step {
+            Step::Deploy(apps) => apps,
+            Step::Run(job) => std::slice::from_mut(job),
+        });
+        for part in parts {
+            if let Some(set) = part["id"].as_str().and_then(|id| self.sets.get(id)) {
+                part["labels"][proffer_marathon::labels::SET] = set.as_str().into();
+            }
+        }
+        Ok(project)
     }
 }
 
 pub(super) fn warn(project: &Project) {
     for line in grouped(&project.warnings) {
-        tell!("proffer: warning: {}", clean(&line));
+        crate::render::warn(&line);
     }
 }
 

@@ -28,7 +28,7 @@ use self::files::{Definition, Files};
 use self::orphans::Orphans;
 
 use self::storage::Storage;
-use super::{announce, apply, get, preview, wait};
+use super::{get, preview, submit, summary, wait};
 use crate::args::service::{AddArgs, FileArgs, WaitArgs};
 use crate::cmd::Cluster;
 use crate::cmd::auth::advice;
@@ -48,6 +48,17 @@ struct Added<'a> {
     removed: Vec<String>,
 }
 
+/// What `add` has done, or would do.
+pub(super) struct Done {
+    /// `None` after a dry run.
+    pub(super) changed: Option<Changed>,
+    pub(super) record: Value,
+    pub(super) text: String,
+    /// The group as it is sent to the daemon.
+    pub(super) definition: Value,
+    pub(super) result: Result<u8, Failure>,
+}
+
 /// Prints the definitions. Secrets appear only by name.
 pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
     let Definition::Compose(files) = files::read(args)? else {
@@ -63,12 +74,8 @@ pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
     out.document(&group)
 }
 
-pub(super) async fn add(
-    cluster: &Cluster,
-    mut files: Files,
-    args: &AddArgs,
-    out: &Out,
-) -> Result<u8, Failure> {
+pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> Result<Done, Failure> {
+    let query = format!("&pull={}", args.pull);
     let AddArgs { change, prune, .. } = *args;
     let draft = files.translate()?;
     let advise = |failure: Failure| match failure.code {
@@ -94,7 +101,7 @@ pub(super) async fn add(
     }
     // Whatever the cluster refuses must be known before the first step.
     let mut planned =
-        preview(cluster, project.definition().to_string().into_bytes(), change, &orphans.query())
+        preview(cluster, project.definition().to_string().into_bytes(), change, &(orphans.query() + &query))
             .await
             .map_err(advise)?;
     // The command creates the project's network itself.
@@ -121,15 +128,14 @@ pub(super) async fn add(
             .map(|(id, old)| (id.clone(), rollout::taker(project, old))),
     );
     steps.remove.clone_from(&orphans.deferred);
+    steps.pull = args.pull;
     if args.dry_run {
-        return dry_run(
+        return Ok(dry_run(
             project,
             planned,
             &if prune { orphans.ids() } else { Vec::new() },
             &storage.changes(),
-            out,
-        )
-        .map(|()| 0);
+        ));
     }
     if let Some(id) = planned.replaces.first().filter(|_| planned.needs_force) {
         return Err(Failure::new(Code::Conflict, "a deployment is still changing the project's services")
@@ -141,9 +147,8 @@ pub(super) async fn add(
     shared::store_identity(cluster, project).await?;
     // First, because only the attempt shows whether a cluster that is not secured takes them.
     store_secrets(cluster, project).await?;
-    if let code @ 1.. = Box::pin(storage.apply()).await? {
-        tell!("  {INCOMPLETE}");
-        return Ok(code);
+    if Box::pin(storage.apply()).await? > 0 {
+        return Err(Failure::new(Code::Timeout, INCOMPLETE));
     }
     if let Some(name) = &project.network {
         let role = role_of(project)?;
@@ -155,7 +160,7 @@ pub(super) async fn add(
     // The daemon makes a new writer wait only for one that is removed. Otherwise the two would share the directory.
     let kept_volumes = if prune { orphans.remove_replaced(cluster).await? } else { Vec::new() };
     let mut all = match project.jobs().next() {
-        None => apply(cluster, project.definition().to_string().into_bytes(), change).await?,
+        None => submit(cluster, project.definition().to_string().into_bytes(), change, &query).await?,
         Some(_) => Box::pin(rollout::run(cluster, project, &steps, survey.ended_rollout, change)).await?,
     };
     all.kept_volumes.extend(kept_volumes);
@@ -168,10 +173,10 @@ pub(super) async fn add(
     }
     all.kept_volumes
         .retain(|name| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it)));
-    report(cluster, project, all, removed, waited, change.wait, out).await
+    report(cluster, project, all, removed, waited, change.wait).await
 }
 
-/// Prints the result with the addresses that work by now.
+/// The result, with the addresses that work by now.
 async fn report(
     cluster: &Cluster,
     project: &Project,
@@ -179,8 +184,7 @@ async fn report(
     removed: Vec<String>,
     waited: Result<u8, Failure>,
     args: WaitArgs,
-    out: &Out,
-) -> Result<u8, Failure> {
+) -> Result<Done, Failure> {
     let ports = match ports(cluster, project, &mut all.warnings).await {
         Err(_) if waited.is_err() => Vec::new(),
         other => other?,
@@ -191,15 +195,16 @@ async fn report(
         .iter()
         .map(|it| clean(&format!("{} port {} is {}", it.service, it.inside(), it.outside())));
     let lines = added.removed.iter().map(|id| format!("{} removed", clean(id))).chain(ports);
-    announce(&all, &added, "applied", lines.collect(), out)?;
-    match added.ports.iter().find(|port| port.refused && args.wait && matches!(waited, Ok(0))) {
+    let (record, text) = (json!(added), summary(&all, "applied", lines.collect()));
+    let result = match added.ports.iter().find(|port| port.refused && args.wait && matches!(waited, Ok(0))) {
         None => waited,
         Some(port) => Err(Failure::new(
             Code::Failed,
             format!("{} runs, but its port {} is not published", clean(&port.service), port.inside()),
         )
         .next("correct the cause in the warnings above, and add the project again")),
-    }
+    };
+    Ok(Done { changed: Some(all), record, text, definition: project.definition(), result })
 }
 
 const INCOMPLETE: &str = "the rest of the project was not deployed; adding it again continues";
@@ -237,16 +242,8 @@ async fn require_permissions(cluster: &Cluster, project: &Project) -> Result<(),
     advice::require(cluster, needs, None).await
 }
 
-fn dry_run(
-    project: &Project,
-    planned: Preview,
-    removed: &[String],
-    storage: &[String],
-    out: &Out,
-) -> Result<(), Failure> {
-    for warning in &planned.warnings {
-        tell!("proffer: warning: {}", clean(warning));
-    }
+fn dry_run(project: &Project, planned: Preview, removed: &[String], storage: &[String]) -> Done {
+    planned.warnings.iter().for_each(|it| render::warn(it));
     let secrets = Vec::from_iter(project.secrets.keys().map(|name| format!("{}/{name}", project.role())));
     let jobs = Vec::from_iter(project.jobs().filter_map(|job| job["id"].as_str()));
     let lines = (secrets.iter().map(|name| format!("secret {name} is stored\n")))
@@ -262,7 +259,7 @@ fn dry_run(
     let mut record = json!(planned);
     (record["secrets"], record["jobs"], record["removed"]) = (json!(secrets), json!(jobs), json!(removed));
     record["storage"] = json!(storage);
-    out.said(&record, &text)
+    Done { changed: None, record, text, definition: project.definition(), result: Ok(0) }
 }
 
 /// Where the project's ports are reached, once the proxies have reported. Adds what keeps them from working.

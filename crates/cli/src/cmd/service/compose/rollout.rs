@@ -59,6 +59,7 @@ pub(super) async fn run(
         all.deployment = changed.deployment.or(all.deployment);
         all.services.extend(changed.services);
         all.created.extend(changed.created);
+        all.fields.extend(changed.fields);
         all.warnings.extend(changed.warnings);
         all.kept_volumes.extend(changed.kept_volumes);
     }
