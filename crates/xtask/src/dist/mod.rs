@@ -45,9 +45,9 @@ pub(crate) fn run() -> Result<bool> {
     Ok(true)
 }
 
-/// Builds it without optimization, which would take as long as for all released programs.
+/// Builds it without optimization, which would take as long as for all released programs. With the workspace's features, it shares the tests' crates.
 fn man_page_generator() -> Result<PathBuf> {
-    one(&workspace::build(&["-p", "proffer", "--example", "man-pages"])?, "man-pages")
+    one(&workspace::build(&["--workspace", "--example", "man-pages"])?, "man-pages")
 }
 
 /// The released programs among what was built.

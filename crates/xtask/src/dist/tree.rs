@@ -14,7 +14,7 @@ use crate::workspace;
 const TOOL_LIMIT: Duration = Duration::from_secs(300);
 const EXAMPLES: &str = "share/doc/proffer/examples";
 /// Where files and directories of the repository go below `/usr`.
-const FILES: [(&str, &str); 13] = [
+const FILES: [(&str, &str); 14] = [
     ("deploy/proffer-master.service", "lib/systemd/system"),
     ("deploy/proffer-agent.service", "lib/systemd/system"),
     ("deploy/proffer-tasks.service", "lib/systemd/system"),
@@ -24,6 +24,7 @@ const FILES: [(&str, &str); 13] = [
     ("deploy/cloud-init.yaml", EXAMPLES),
     ("deploy/prometheus/prometheus.yml", EXAMPLES),
     ("deploy/prometheus/alerts.yml", EXAMPLES),
+    ("deploy/rsyslog.conf", EXAMPLES),
     ("deploy/grafana/proffer.json", EXAMPLES),
     ("CHANGELOG.md", "share/doc/proffer"),
     ("deploy/sysusers.conf", "lib/sysusers.d/proffer.conf"),

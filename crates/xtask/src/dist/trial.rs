@@ -19,7 +19,7 @@ use crate::vm::{self, Image};
 use crate::workspace;
 
 /// What `trial.sh` does, by its numbers.
-const STEPS: [&str; 12] = [
+const STEPS: [&str; 13] = [
     "install: nothing starts",
     "verify the units",
     "start a master and an agent",
@@ -32,10 +32,13 @@ const STEPS: [&str; 12] = [
     "run a service, and scale it after a restart",
     "remove: no process is left",
     "purge: only volumes are left",
+    "the tarball runs a service",
 ];
 /// What the package depends on, and what the steps call.
 const PACKAGES: &str =
     "systemd,systemd-sysv,init-system-helpers,passwd,ca-certificates,libgcc-s1,diffutils,findutils";
+/// Names a directory with the last release's programs, which then go into the first package.
+const RELEASED_BIN: &str = "PROFFER_RELEASED_BIN";
 const DEBOOTSTRAP: [Needed; 1] = [("debootstrap", "debootstrap", "to make a clean Debian")];
 const DEBOOTSTRAP_LIMIT: Duration = Duration::from_secs(15 * 60);
 const LIMIT: Duration = Duration::from_secs(40 * 60);
@@ -73,12 +76,19 @@ pub(crate) fn build_and_test() -> Result<Report> {
             return Ok(report);
         }
     };
-    let tree = Tree::make(&find(built)?, &man_page_generator()?)?;
-    let pack = |version: &str| deb(&tree, version, "xtask/dist", &["-Zgzip", "-z1"]);
-    let first = pack(&version())?;
-    // The same files, which dpkg replaces nevertheless.
-    let second = pack(&format!("{}+later", version()))?;
-    let image = image(&debian, &first, &second)?;
+    let manual = man_page_generator()?;
+    let pack = |tree: &Tree, version: &str| deb(tree, version, "xtask/dist", &["-Zgzip", "-z1"]);
+    let earlier = match std::env::var_os(RELEASED_BIN) {
+        Some(dir) => super::PROGRAMS.map(|(name, _)| Path::new(&dir).join(name)).into(),
+        None => {
+            println!("upgrading from this build, because {RELEASED_BIN} is not set");
+            find(built)?
+        }
+    };
+    let first = pack(&Tree::make(&earlier, &manual)?, &format!("{}~earlier", version()))?;
+    let tree = Tree::make(&find(built)?, &manual)?;
+    let image =
+        image(&debian, &first, &pack(&tree, &version())?, &super::package::tarball(&tree, "xtask/dist")?)?;
     let outcome = vm::machine(&kernel, &image, LIMIT, false)?;
     println!("the package, in a virtual machine: booted in {:.1} s", outcome.boot.as_secs_f64());
     for (index, step) in STEPS.iter().enumerate() {
@@ -134,11 +144,13 @@ fn debian() -> Result<PathBuf> {
 }
 
 /// The disk of a machine that tries both packages and ends.
-fn image(debian: &Path, first: &Path, second: &Path) -> Result<Image> {
+fn image(debian: &Path, first: &Path, second: &Path, tarball: &Path) -> Result<Image> {
     let root = vm::Staging::new("dist")?;
     tool(Command::new("cp").args(["--archive", "--no-target-directory"]).arg(debian).arg(root.dir()))?;
     let at = |path: &str| root.dir().join(path);
-    for (from, to) in [(first, "root/first.deb"), (second, "root/second.deb")] {
+    for (from, to) in
+        [(first, "root/first.deb"), (second, "root/second.deb"), (tarball, "root/proffer.tar.gz")]
+    {
         fs::copy(from, at(to)).with_context(|| to.to_owned())?;
     }
     fs::write(at("root/trial.sh"), include_str!("trial.sh")).context("write the steps")?;

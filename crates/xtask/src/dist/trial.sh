@@ -125,6 +125,7 @@ upgrade() {
     until_true 60 all_run
     tasks | cmp - running || die "tasks were restarted"
     run || die "a task after the upgrade"
+    until_true 60 proffer admin finish-upgrade
     systemctl restart 'proffer-*'
     until_true 60 all_run
     tasks | cmp - running || die "restarting every unit restarted tasks"
@@ -206,6 +207,17 @@ purge() {
     diff before after || die "something is left"
 }
 
+tarball() {
+    tar -C / --strip-components=1 -xf proffer.tar.gz || die "tar"
+    systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload || die "the installation"
+    mkdir -p /etc/proffer
+    cp /usr/share/doc/proffer/examples/*.toml /etc/proffer/
+    systemctl start proffer-master proffer-agent || die "start"
+    until_true 60 run
+    until_true 60 proffer service list
+    timeout 300 proffer service add web.json --wait || die "a service"
+}
+
 # step INDEX COMMAND…
 step() {
     index=$1
@@ -239,4 +251,5 @@ step 8 secure
 step 9 services
 step 10 remove
 step 11 purge
+step 12 tarball
 finish
