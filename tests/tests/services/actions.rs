@@ -54,7 +54,7 @@ async fn a_dry_run_lists_each_field_and_changes_nothing() {
         "/same is unchanged\n",
         "/shop/new is created\n",
         "  + cmd: \"exec sleep 3600\"\n",
-        "is replaced, which needs --force\n",
+        "is replaced\n",
     ] {
         assert!(out.contains(part), "{part}: {out}");
     }

@@ -28,6 +28,7 @@ const DATA_LABELS: &str = "proffer.secret.";
 /// How long the masters may take to hear that a restored volume is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(2), Duration::from_secs(8)];
 const TAR_BLOCK: usize = 512;
 
 fn failed(operation: &str, path: &Path) -> impl Fn(io::Error) -> Failure + use<> {
@@ -43,7 +44,20 @@ async fn off_thread<F: Send + 'static, T: Send + 'static>(
     tokio::task::spawn_blocking(move || work(&mut file).map(|done| (file, done))).await?
 }
 
-pub(super) async fn back_up(cluster: &Cluster, args: BackupArgs, out: &Out) -> Result<(), Failure> {
+/// Starts a transfer again after a change of leader or an agent's restart, unless `file` is a pipe.
+pub(super) async fn retried(file: &Path, transfer: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
+    let is_pipe = file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file());
+    for pause in RETRY_PAUSES.into_iter().filter(|_| !is_pipe) {
+        match Box::pin(transfer()).await {
+            Err(failure) if failure.code == Code::Unavailable => tell!("proffer: {}; starting again", failure.what),
+            done => return done,
+        }
+        sleep(pause).await;
+    }
+    Box::pin(transfer()).await
+}
+
+pub(super) async fn back_up(cluster: &Cluster, args: &BackupArgs, out: &Out) -> Result<(), Failure> {
     let (path, to_stdout) = (&args.file, args.file == Path::new("-"));
     if to_stdout && (io::stdout().is_terminal() || out.format() != Format::Table) {
         let what = "standard output is a terminal, or is needed for -o";
@@ -156,7 +170,7 @@ fn read_piece(input: &mut Box<dyn Read + Send>) -> io::Result<Bytes> {
     Ok(piece.into())
 }
 
-pub(super) async fn restore(cluster: &Cluster, args: RestoreArgs, out: &Out) -> Result<(), Failure> {
+pub(super) async fn restore(cluster: &Cluster, args: &RestoreArgs, out: &Out) -> Result<(), Failure> {
     let (name, path) = (&args.volume, &args.file);
     let input: Box<dyn Read + Send> = match path == Path::new("-") {
         true => Box::new(io::stdin()),
@@ -169,7 +183,7 @@ pub(super) async fn restore(cluster: &Cluster, args: RestoreArgs, out: &Out) -> 
     if piece.is_empty() {
         return Err(Failure::new(Code::Usage, format!("{} is empty", path.display())).next("name a tar file"));
     }
-    let target = target(cluster, &args, about).await?;
+    let target = target(cluster, args, about).await?;
     let sent = async {
         let writer = cluster.admin.restore_volume(&target.row).await?;
         while !piece.is_empty() && writer.send(piece).await {
