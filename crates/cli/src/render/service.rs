@@ -158,7 +158,7 @@ impl Record for VersionInfo {
     fn details(&self) -> Vec<(&'static str, String)> {
         vec![
             ("version", clean(&self.version)),
-            ("current", yes_no(self.current).into()),
+            ("current", if self.incomplete { "no (unfinished)" } else { yes_no(self.current) }.into()),
             ("instances", self.instances.to_string()),
             ("changed", or_dash(clean(&self.changed.join(",")))),
             (

@@ -146,7 +146,7 @@ impl Outcome {
 /// A tree that the caller may deploy.
 pub(super) struct Target {
     pub tree: Tree,
-    named: Vec<PathId>,
+    pub named: Vec<PathId>,
     warnings: Vec<String>,
     /// Why it would disable a route or a service that is serving.
     pub outage: Option<String>,
@@ -208,6 +208,19 @@ let restarts = old.last_config_change_at != new.last_config_change_at && new.spe
 let mut agents = super::rollouts::running(view, old).filter_map(|it| view.actual.agent(it.agent));
 let host = &agents.find(|it| it.draining || it.closed).filter(|_| restarts && old.spec.has_own_data() && new.spec.has_own_data())?.host;
 Some(format!("{id} would stop and not start again, because its data is on {host}, which takes no tasks: end its maintenance, or run `proffer volume move`")) })
+}
+
+/// Whether the deployment of a service is unlikely to succeed, so that a correction need not wait for it.
+fn is_failing(view: &View, id: &PathId, now: u64) -> bool {
+    const UNREADY_MS: u64 = 10_000;
+    let Some(service) = view.desired.tree().get(id) else { return false };
+    let mut unready = super::rollouts::running(view, service)
+        .filter(|it| !it.serves(&service.spec))
+        .flat_map(|it| &it.tasks);
+    view.desired.is_failing(id)
+        || unfit(view, &service.spec).is_some()
+        || (view.desired.is_incomplete(id)
+            && unready.any(|it| it.started_ms.is_some_and(|ms| ms + UNREADY_MS <= now)))
 }
 
 /// Why an instance would not fit even on an empty cluster.
@@ -338,9 +351,8 @@ impl Call {
             let replaces = Vec::from_iter(ended.map(|it| it.id.clone()));
             let locked =
                 || deployment.changes.keys().filter_map(|id| Some((id, &view.desired.deployment_of(id)?.id)));
-            let never_fits = |id| old.get(id).is_some_and(|it| unfit(view, &it.spec).is_some());
-            let failing = locked()
-                .filter(|(id, _)| !force && corrects && (view.desired.is_failing(id) || never_fits(*id)));
+
+            let failing = locked().filter(|(id, _)| !force && corrects && is_failing(view, id, now));
             let failing = BTreeSet::from_iter(failing.map(|(_, it)| it));
             let deployments = Vec::from_iter(
                 replaces
@@ -407,7 +419,7 @@ impl Call {
     }
 
     pub(super) async fn restart(&self, kind: Kind, id: PathId) -> Result<Outcome, Fault> {
-        self.deploy(self.flag("force", false)?, move |draft| {
+        self.deploy_with_images(move |draft| {
             draft.existing(kind, &id)?;
             draft.edit.restart(&id);
             Ok(())

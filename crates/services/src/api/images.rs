@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use proffer_cluster::{AgentState, Fit, Requirement};
 use proffer_deployments::Actual;
-use proffer_marathon::{PathId, Spec};
+use proffer_marathon::{Service, Spec, Tag};
 use proffer_types::features;
 use proffer_wire::admin::v1::{InspectImageRequest, InspectImageResponse};
 use proffer_wire::common::v1::PullSecret;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call::Call;
-use super::change::Draft;
+use super::change::{Draft, Outcome, Target, target};
 use super::fault::Fault;
 use crate::task_spec;
 
@@ -60,102 +60,137 @@ pub(super) async fn inspect(
     first_error.map_or(Ok(None), Err)
 }
 
-/// A tag that a deployed service keeps, and that may no longer mean the image that it runs.
-pub(super) struct Moved {
-    id: PathId,
-    image: String,
-    container: String,
-    always_pulls: bool,
-    /// The registry's digest, or why that is not known.
-    now: Result<String, String>,
+/// An image, the role that pulls it, and the role and name of its pull secret.
+type Source = (String, String, Option<(String, String)>);
+
+fn sources(spec: &Spec) -> impl Iterator<Item = (Tag<'_>, Source)> {
+    let tasks = spec.tags().next().and_then(|_| task_spec::sample(spec).ok()).unwrap_or_default();
+    spec.tags().map(move |tag| {
+        let secret = tasks
+            .iter()
+            .find(|it| it.container.image == tag.image)
+            .and_then(|it| it.container.pull_secret.as_ref());
+        (tag, (tag.image.into(), spec.role().into(), secret.map(|it| (it.role.to_string(), it.name.clone()))))
+    })
 }
 
-/// Resolves each distinct tag once.
-pub(super) async fn find_moved(call: &Call, specs: &[Spec], pulls: bool) -> Vec<Moved> {
-    let mut users = BTreeMap::<_, Vec<_>>::new();
-    for new in specs.iter().filter(|it| it.tags().next().is_some()) {
-        // The deployed definition's credentials are used.
-        let is_allowed =
-            |spec| task_spec::needs(spec).is_ok_and(|it| call.access.require_for_tasks(&it).is_ok());
-        let Some(old) = call
-            .view
-            .desired
-            .tree()
-            .get(new.id())
-            .filter(|it| call.access.changes(it.spec.role()) && is_allowed(&it.spec))
-        else {
-            continue;
-        };
-        let tasks = task_spec::sample(&old.spec).unwrap_or_default();
-        for tag in new.tags().filter(|it| pulls || old.digest(it.container).is_some()) {
-            if let Some(task) = tasks.iter().find(|it| it.container.image == tag.image) {
-                let secret =
-                    task.container.pull_secret.as_ref().map(|it| (it.role.to_string(), it.name.clone()));
-                users
-                    .entry((tag.image.to_owned(), old.spec.role().to_owned(), secret))
-                    .or_default()
-                    .push((old, tag));
+/// What a request asks of the tags of its services, and what their registries have said.
+struct Tags {
+    pulls: bool,
+    /// Whether a changed definition keeps the images of its unchanged tags.
+    keeps: bool,
+    force: bool,
+    /// Whether the request removes services, which new ones may succeed.
+    removes: bool,
+    /// The digest, or why it cannot be read. Absent if no agent could be asked.
+    found: BTreeMap<Source, Result<String, String>>,
+}
+
+impl Call {
+    /// As [`Call::deploy`], and decides which images the named services get. `edit` is first tried, to learn their tags.
+    pub(super) async fn deploy_with_images(
+        &self,
+        edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault> + Clone + Send + 'static,
+    ) -> Result<Outcome, Fault> {
+        let (pulls, keeps, force) =
+            (self.flag("pull", false)?, self.flag("keepImages", false)?, self.flag("force", false)?);
+        let mut tags =
+            Tags { pulls, keeps, force, removes: self.parameter("remove").is_some(), found: BTreeMap::new() };
+        let Target { tree, named, .. } = target(&self.view, self.now, &self.access, edit.clone())?;
+        let (mut wanted, mut decides) = (BTreeMap::new(), pulls);
+        for new in named.iter().filter_map(|id| tree.get(id)).filter(|it| it.spec.tags().next().is_some()) {
+            let old = self.view.desired.tree().get(new.id());
+            // An unchanged definition has not been checked against the caller's right to its secrets.
+            if (old.is_some() || self.flag("strict", false)?)
+                && task_spec::needs(&new.spec).is_ok_and(|it| self.access.require_for_tasks(&it).is_ok())
+            {
+                let restarts = old.is_some_and(|it| it.last_config_change_at != new.last_config_change_at);
+                for (tag, source) in sources(&new.spec) {
+                    decides |= restarts || tag.always_pulls;
+                    wanted.insert(source, &new.spec);
+                }
             }
         }
-    }
-    let decides = pulls || users.values().flatten().any(|(_, tag)| tag.always_pulls);
-    let (deadline, mut checks) =
-        (Instant::now() + if decides { PULL_TIMEOUT } else { WARNING_TIMEOUT }, Vec::new());
-    for ((image, role, secret), users) in users {
-        checks.push(Box::pin(async move {
+        let (deadline, mut checks) =
+            (Instant::now() + if decides { PULL_TIMEOUT } else { WARNING_TIMEOUT }, Vec::new());
+        for (source, spec) in wanted {
+            let (image, role, secret) = source.clone();
             let pull_secret = secret.map(|(role, name)| PullSecret { role, name });
             let request =
                 InspectImageRequest { image, role, pull_secret, digest_only: true, ..Default::default() };
-            let found = timeout_at(deadline, inspect(call, &call.view.actual, &users[0].0.spec, request))
+            checks.push(Box::pin(async move {
+                let found = timeout_at(deadline, inspect(self, &self.view.actual, spec, request)).await;
+                Some((source, found.unwrap_or_else(|_| Err(SILENT.into())).transpose()?.map(|it| it.digest)))
+            }));
+        }
+        tags.found.extend(
+            stream::iter(checks)
+                .buffer_unordered(TAGS_AT_ONCE)
+                .collect::<Vec<_>>()
                 .await
-                .unwrap_or_else(|_| Err(SILENT.into()));
-            let now = found.and_then(|it| {
-                it.map(|it| it.digest).ok_or_else(|| "no agent of release 0.5 or later can be asked".into())
-            });
-            let moved = users
                 .into_iter()
-                .filter(|(old, tag)| now.is_err() || old.digest(tag.container) != now.as_ref().ok());
-            Vec::from_iter(moved.map(|(old, tag)| Moved {
-                id: old.id().clone(),
-                image: tag.image.into(),
-                container: tag.container.into(),
-                always_pulls: tag.always_pulls,
-                now: now.clone(),
-            }))
-        }));
+                .flatten(),
+        );
+        Box::pin(self.deploy(force, move |draft| {
+            edit(draft)?;
+            if tags.found.is_empty() && !pulls && !keeps {
+                return Ok(());
+            }
+            let next = draft.edit.clone().finish()?;
+            named.iter().filter_map(|id| next.get(id)).try_for_each(|new| tags.decide(draft, new))
+        }))
+        .await
     }
-    stream::iter(checks).buffered(TAGS_AT_ONCE).concat().await
 }
 
-/// Restarts the services that follow their tags, and warns of the others.
-pub(super) fn follow(draft: &mut Draft<'_>, moved: Vec<Moved>, pulls: bool) -> Result<(), Fault> {
-    if moved.is_empty() {
-        return Ok(());
-    }
-    let next = draft.edit.clone().finish()?;
-    for Moved { id, image, container, always_pulls, now } in moved {
-        let [old, new] = [draft.tree, &next].map(|tree| tree.get(&id).map(|it| it.last_config_change_at));
-        let note = match now {
-            Ok(digest) if old != new || pulls || always_pulls => {
-                if old == new {
-                    draft.edit.restart(&id);
+impl Tags {
+    fn decide(&self, draft: &mut Draft<'_>, new: &Service) -> Result<(), Fault> {
+        let (id, old) = (new.id(), draft.tree.get(new.id()));
+        let restarts = old.is_none_or(|it| it.last_config_change_at != new.last_config_change_at);
+        let stops_first = old.map_or(self.removes, |it| it.spec.instances() > 0 && it.spec.has_own_data());
+        for (tag, source) in sources(&new.spec) {
+            let (image, same) = (
+                tag.image,
+                old.filter(|old| {
+                    old.spec.tags().any(|it| (it.container, it.image) == (tag.container, tag.image))
+                }),
+            );
+            let mut digest = same.and_then(|it| it.digest(tag.container));
+            let follows = self.pulls || tag.always_pulls || (restarts && !self.keeps);
+            let refuse =
+                |why: &str| Err(Fault::new(409, format!("the tag of {id} cannot be checked: {why}")));
+            let note = match self.found.get(&source) {
+                None if self.pulls && !restarts => {
+                    return refuse("no agent of release 0.5 or later can be asked");
                 }
-                draft.edit.set_digest(&id, container, digest.clone());
-                format!("the tag {image} has moved: new instances run the digest {digest:.19}")
-            }
-            Ok(digest) => format!(
-                "the tag {image} has moved to the digest {digest:.19}, which is not deployed: add --pull, or run `proffer service restart {id}`"
-            ),
-            Err(_) if old != new => continue,
-            Err(why) if pulls => {
-                return Err(Fault::new(
-                    409,
-                    format!("nothing was changed, because the tag of {id} cannot be checked: {why}"),
-                ));
-            }
-            Err(why) => format!("it keeps its image; cannot check whether the tag has moved: {why}"),
-        };
-        draft.warnings.push(format!("{id}: {note}"));
+                None if follows => continue,
+                Some(Err(why)) if self.pulls && same.is_some() => return refuse(why),
+                Some(Err(why)) if same.is_none() && stops_first && !self.force => {
+                    return refuse(&format!(
+                        "{why}. What runs now would stop first: correct the image, or use --force"
+                    ));
+                }
+                // An agent's cached tag can be much older than what runs.
+                Some(Err(why)) if digest.is_some() => {
+                    Some(format!("it keeps the image that it runs, because {why}"))
+                }
+                Some(Err(why)) => Some(why.clone()),
+                Some(Ok(now)) if digest.map_or(!self.pulls || restarts, |it| it == now) => None,
+                Some(Ok(now)) if follows => {
+                    digest = Some(now);
+                    if !restarts {
+                        draft.edit.restart(id);
+                    }
+                    Some(format!("the tag {image} has moved: new instances run the digest {now:.19}"))
+                }
+                Some(Ok(now)) => Some(format!(
+                    "the tag {image} has moved to the digest {now:.19}, which is not deployed: add --pull, or run `proffer service restart {id}`"
+                )),
+                None => None,
+            };
+            digest.into_iter().for_each(|it| draft.edit.set_digest(id, tag.container.into(), it.clone()));
+            draft.warnings.extend(note.map(|note| format!("{id}: {note}")));
+        }
+        Ok(())
     }
-    Ok(())
 }

@@ -87,9 +87,7 @@ async fn add(call: &Call) -> Result<Outcome, Fault> {
     let exited = Vec::from_iter(ids.filter(|id| call.view.desired.exited(id) != (0, 0)).cloned());
     let removed =
         call.parameters("remove").map(|id| super::call::path_id(&[id])).collect::<Result<Vec<_>, _>>()?;
-    let pulls = call.flag("pull", false)?;
-    let moved = Box::pin(super::images::find_moved(call, &document.services, pulls)).await;
-    call.deploy(call.flag("force", false)?, move |draft| {
+    call.deploy_with_images(move |draft| {
         draft.warn(warnings);
         for id in &removed {
             draft.existing(Kind::Any, id)?;
@@ -102,13 +100,13 @@ async fn add(call: &Call) -> Result<Outcome, Fault> {
         draft.edit.add(document);
         services.into_iter().try_for_each(|spec| draft.put(spec))?;
         exited.iter().for_each(|id| _ = draft.edit.restart(id));
-        super::images::follow(draft, moved, pulls)
+        Ok(())
     })
     .await
 }
 
 async fn restart(call: &Call, id: PathId) -> Result<Outcome, Fault> {
-    call.deploy(call.flag("force", false)?, move |draft| {
+    call.deploy_with_images(move |draft| {
         for member in draft.members(&id)? {
             draft.edit.restart(&member);
         }
@@ -118,6 +116,12 @@ async fn restart(call: &Call, id: PathId) -> Result<Outcome, Fault> {
 }
 
 async fn roll_back(call: &Call, id: &PathId) -> Result<Outcome, Fault> {
+    if groups::find(call, id).is_ok() {
+        return Err(Fault::new(
+            409,
+            format!("'{id}' is a group: roll back one of its services, or add its earlier file"),
+        ));
+    }
     let current = call.service(Kind::Any, id)?;
     let body = if call.incoming.request.body.is_empty() { Value::Null } else { call.body()? };
     if let Some(version) = body["version"].as_str() {
@@ -143,10 +147,14 @@ async fn roll_back(call: &Call, id: &PathId) -> Result<Outcome, Fault> {
     let restarts = |it: &Service| {
         proffer_marathon::Spec::needs_restart(&it.spec, &current.spec) || it.has_other_image(current)
     };
-    let earlier = stable
-        .or_else(|| versions.iter().find(|it| restarts(it) || it.spec.labels() != current.spec.labels()));
+    let earlier = stable.or_else(|| {
+        versions
+            .iter()
+            .filter(|it| !it.is_incomplete)
+            .find(|it| restarts(it) || it.spec.labels() != current.spec.labels())
+    });
     let mut earlier = Service::clone(earlier.ok_or_else(|| {
-        Fault::new(409, format!("'{id}' has no earlier configuration: change its definition or remove it"))
+        Fault::new(409, format!("'{id}' has no earlier configuration that was fully deployed: name a version, change its definition or remove it"))
     })?);
     if stable.is_none() && !restarts(&earlier) {
         earlier.last_config_change_at = current.last_config_change_at;
@@ -179,6 +187,7 @@ async fn versions(call: &Call, id: &PathId) -> Reply {
         VersionInfo {
             version: service.version.to_string(),
             current: at == 0,
+            incomplete: service.is_incomplete,
             resolved_images: service.resolved_images(),
             instances: service.spec.instances(),
             changed: changed.into_iter().flatten().collect(),

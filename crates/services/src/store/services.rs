@@ -74,9 +74,9 @@ pub(crate) async fn commit(
         name.starts_with("service:") || group.is_some_and(is_new)
     };
     if !new.same_tree(old) {
-        let (old, new) = (old.tree(), new.tree());
+        let (stored, old, new) = (old, old.tree(), new.tree());
         for id in new.changed_since(old) {
-            let history = archive(&mut batch, &id, old.get(&id), new.get(&id));
+            let history = archive(&mut batch, &id, old.get(&id), new.get(&id), stored.is_incomplete(&id));
             let stored = |service: &Arc<Service>| {
                 encode(&StoredService { service: Service::clone(service), history: history.clone() })
             };
@@ -104,6 +104,7 @@ fn archive(
     id: &PathId,
     old: Option<&Arc<Service>>,
     new: Option<&Arc<Service>>,
+    is_incomplete: bool,
 ) -> History {
     let prefix = format!("{HISTORY}{}/", id.safe());
     let version = |(key, it): (&String, &(_, usize))| Some((key.strip_prefix(&prefix)?.parse().ok()?, it.1));
@@ -120,7 +121,7 @@ fn archive(
         batch.set(history_key(id, history.remove(0).0), team, &[]);
     }
     if let Some(old) = replaced {
-        let packed = record::pack(&encode::<Service>(old));
+        let packed = record::pack(&encode(&Service { is_incomplete, ..Service::clone(old) }));
         batch.set(history_key(id, old.version.0), team, &packed);
         history.push((old.version.0, packed.len()));
     }

@@ -260,6 +260,13 @@ impl Desired {
                 .is_some_and(|it| it.last_config_change_at == config && it.spec.policy().blue_green)
     }
 
+    /// Whether the current configuration of a service has yet to reach its target.
+    pub fn is_incomplete(&self, id: &PathId) -> bool {
+        let [stable, current] =
+            [self.stable(id), self.tree.get(id)].map(|it| it.map(|it| it.last_config_change_at));
+        (self.is_held(id) || self.unfinished(id).is_some()) && stable != current
+    }
+
     /// Ends the backoff of a service.
     #[must_use]
     pub fn reset_delay(&self, id: &PathId) -> Desired {

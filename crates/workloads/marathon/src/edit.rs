@@ -507,6 +507,7 @@ impl Edit {
             last_scaling_at,
             last_config_change_at: config,
             digests: digests.cloned().unwrap_or_default(),
+            is_incomplete: false,
         })
     }
 

@@ -413,6 +413,8 @@ pub struct VersionInfo {
     pub instances: u32,
     /// The top-level keys that differ from the version before it.
     pub changed: Vec<String>,
+    /// Whether it was replaced before it was fully deployed. A rollback skips it.
+    pub incomplete: bool,
     /// What its tags meant when it first ran, as `IMAGE@sha256:…`.
     pub resolved_images: Vec<String>,
 }

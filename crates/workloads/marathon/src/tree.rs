@@ -24,6 +24,9 @@ pub struct Service {
     /// The images of that configuration.
     #[serde(default, skip_serializing_if = "Digests::is_empty")]
     pub digests: Digests,
+    /// In the history: whether it was replaced before its configuration was fully deployed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_incomplete: bool,
 }
 
 impl Service {
@@ -35,6 +38,7 @@ impl Service {
             last_scaling_at: version,
             last_config_change_at: version,
             digests: Digests::default(),
+            is_incomplete: false,
         }
     }
 

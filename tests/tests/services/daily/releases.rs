@@ -30,7 +30,13 @@ async fn a_version_keeps_its_image_until_the_tag_is_pulled() {
         desk.ok(&format!("proffer service rollback {id} --wait")).await;
         desk.until(&logs, "first").await;
     }
+    desk.ok("proffer service update eng/fixed -e A=1 --wait").await;
+    desk.until("proffer logs eng/fixed", "first").await;
+    desk.ok("proffer service run eng/db --image $IMAGE --persistent data=64MiB --wait").await;
+    desk.says("proffer service update eng/db --image ${IMAGE}7", 6, "would stop first").await;
     desk.registry.make_private();
+    desk.says("proffer service restart eng/fixed --wait", 0, "keeps the image").await;
+    desk.until("proffer logs eng/fixed", "first").await;
     desk.says("proffer service update eng/fixed --pull", 6, "cannot be checked").await;
 }
 
@@ -60,6 +66,7 @@ async fn a_failing_release_is_replaced_and_a_rollback_skips_it() {
     }
     desk.says("proffer service rollback eng/web --wait; proffer exec eng/web -- printenv R", 0, "good\n")
         .await;
+    desk.says("proffer service rollback eng/web", 6, "fully deployed").await;
     desk.says("proffer service add web.json", 0, "~ instances: 2 -> 1").await;
     desk.says("PROFFER_CONTEXT=reader proffer service update eng/web --cpus 1", 4, "").await;
 }

@@ -19,7 +19,12 @@ pub(super) async fn update(cluster: &Cluster, args: &UpdateArgs) -> Result<Chang
     }
     edit(&mut definition, args).map_err(|why| Failure::new(Code::Usage, format!("{id} {}", clean(&why))))?;
     // The precondition keeps this from undoing a change that came after the read.
-    let query = format!("&pull={}&expect={}", args.pull, basis([(id.as_str(), service.version)]));
+    let query = format!(
+        "&pull={}&keepImages={}&expect={}",
+        args.pull,
+        args.image.is_none(),
+        basis([(id.as_str(), service.version)])
+    );
     super::submit(cluster, definition.to_string().into_bytes(), args.change, &query).await
 }
 

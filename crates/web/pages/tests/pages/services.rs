@@ -42,6 +42,7 @@ pub(crate) fn service(text: Option<&str>) -> ServicePage {
         task: task.map(or),
     };
     let version = |version: &str, current| VersionInfo {
+        incomplete: false,
         resolved_images: Default::default(),
         version: or(version),
         current,
