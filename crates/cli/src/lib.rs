@@ -96,7 +96,7 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Login(args) => cmd::context::login(args, out).await?,
         Verb::Context(verb) => cmd::context::context(verb, out)?,
         Verb::Whoami => cmd::context::whoami(&cluster, out).await?,
-        Verb::Apply(args) => return Box::pin(cmd::service::apply::apply(&cluster, &args, out)).await,
+        Verb::Apply(args) => return Box::pin(cmd::service::apply::apply(&cluster, args, out)).await,
         Verb::PortForward(args) => Box::pin(cmd::interactive::forward::forward(&cluster, &args, out)).await?,
         Verb::Init(args) => cmd::init::init(args, out).await?,
         Verb::Join(args) => cmd::join::join(args, out).await?,

@@ -24,7 +24,7 @@ pub(crate) struct ApplyArgs {
     /// Also put those into the set that exist already.
     #[arg(long, requires = "set")]
     pub(crate) adopt: bool,
-    /// Remove the set's services and jobs that have left the files, in the roles that the files use. Volumes are kept.
+    /// Remove the set's services and jobs that have left the files, in the roles that the files use. Volumes are kept. Implies --wait.
     #[arg(long, requires = "set")]
     pub(crate) prune: bool,
     /// Put Compose projects into this team's group, as TEAM/PROJECT.

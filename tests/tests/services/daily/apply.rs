@@ -59,6 +59,12 @@ async fn a_set_prunes_only_what_it_created_in_its_roles() {
     assert_eq!(desk.ok(APPLY).await.matches("is unchanged").count(), 6);
     desk.says(&format!("{APPLY} other.yaml"), 6, "belongs to the set other").await;
     desk.says(&format!("rm -r d/*; {APPLY}"), 2, "defines no service").await;
+    desk.write(
+        "d/web.yaml",
+        &app("eng/broken", &format!("container: {{docker: {{image: '{}7'}}}}", desk.image())),
+    );
+    desk.says("proffer apply d --set shop --prune", 1, "keeps failing").await;
+    desk.ok("proffer service remove eng/broken --wait").await;
     assert_eq!(
         desk.ok(LIST).await,
         "/ads/web /eng/blog/app /eng/db /eng/old /eng/other /eng/web eng.a eng.b\n"

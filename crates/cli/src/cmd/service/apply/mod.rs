@@ -48,9 +48,11 @@ struct Apply<'a> {
     existing: Members,
 }
 
-pub(crate) async fn apply(cluster: &Cluster, args: &ApplyArgs, out: &Out) -> Result<u8, Failure> {
+pub(crate) async fn apply(cluster: &Cluster, mut args: ApplyArgs, out: &Out) -> Result<u8, Failure> {
+    // Until its successor works, a renamed service is the one that serves.
+    args.change.wait.wait |= args.prune;
     let add = |text: &str, it: Failure| Failure { what: format!("{}\n  {text}", it.what), ..it };
-    let apply = Apply::read(cluster, args).await.map_err(|it| add("nothing was changed", it))?;
+    let apply = Apply::read(cluster, &args).await.map_err(|it| add("nothing was changed", it))?;
     let mut plan = Box::pin(apply.check()).await.map_err(|it| add("nothing was changed", it))?;
     if !args.dry_run {
         for effect in plan.services.iter_mut().chain(&mut plan.jobs) {
@@ -260,7 +262,13 @@ impl<'a> Apply<'a> {
                 .await
             {
                 Err(failure) if failure.code != Code::NotFound => return Err(failure),
-                _ => {}
+                other => {
+                    for name in other.unwrap_or_default().kept_volumes {
+                        warn(&format!(
+                            "pruning {id} detaches and keeps its volume {name}; under another name, the service starts with an empty one"
+                        ));
+                    }
+                }
             }
         }
         Ok(input::parents_first(left.into_iter().map(|(id, it)| (id.clone(), it.parents.clone())).collect())

@@ -78,12 +78,14 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
     let query = format!("&pull={}", args.pull);
     let AddArgs { change, prune, .. } = *args;
     let draft = files.translate()?;
-    let advise = |failure: Failure| match failure.code {
+    let advise = |failure: Failure| {
+        match failure.code {
         Code::Denied if draft.group.parent().is_root() => failure.next(format!(
-            "the project's name is its role; to use another, add --project ROLE/{}",
+            "the project's name is its role; to use another, add --project ROLE/{}, or --team ROLE with `proffer apply`",
             draft.name()
         )),
         _ => failure,
+    }
     };
     if let Err(failure) = Box::pin(survey::complete(cluster, &mut files, &draft, args)).await {
         // A missing permission comes before an unreadable image, as in a dry run.
