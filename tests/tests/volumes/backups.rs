@@ -113,9 +113,12 @@ async fn a_backup_starts_again_once_its_agent_is_back() {
     let Some(mut cluster) = cluster("a_backup_starts_again_once_its_agent_is_back", 1).await else { return };
     create(&cluster, "db/pg", "").await;
     cluster.agents[0].kill();
-    let mut command = cluster.proffer(&cluster.addresses(), &["volume", "backup", "db/pg", &file(&cluster, "pg.tar")]);
+    let mut command =
+        cluster.proffer(&cluster.addresses(), &["volume", "backup", "db/pg", &file(&cluster, "pg.tar")]);
     let mut client = command.stderr(Stdio::piped()).spawn().expect("proffer");
-    tokio::io::AsyncReadExt::read_u8(client.stderr.as_mut().expect("a pipe")).await.expect("the first failure");
+    tokio::io::AsyncReadExt::read_u8(client.stderr.as_mut().expect("a pipe"))
+        .await
+        .expect("the first failure");
     cluster.agents[0].start();
     let ended = client.wait_with_output().await.expect("its end");
     assert!(ended.status.success(), "{ended:?}");

@@ -59,6 +59,8 @@ async fn cp_reaches_what_the_tasks_user_can_and_nothing_else() {
     )
     .await;
     for (script, code, text) in [
+        ("proffer cp in/sub/a eng/shop/web:/missing/", 3, "No such file"),
+        ("proffer cp eng/shop/web:/link missing/", 3, "no directory"),
         ("proffer cp in eng/shop/web:data", 6, "in a volume"),
         ("proffer cp eng/shop/web:/out -", 3, "No such file"),
         ("proffer cp eng/shop/web:/proc/meminfo -", 6, "kernel"),

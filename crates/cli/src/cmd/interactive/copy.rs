@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use proffer_client::interactive::{FilePiece, FilesEnd};
+use proffer_client::interactive::{FileKind, FilePiece, FilesEnd};
 use proffer_types::{FrameworkId, TaskId};
 use tokio::sync::mpsc;
 
@@ -134,6 +134,13 @@ async fn download(cluster: &Cluster, given: &str, to: &Path, out: &Out) -> Resul
             }
             FilePiece::Head(_) if to_stdout => {}
             FilePiece::Data(data) if to_stdout => print(data, false).await?,
+            FilePiece::Head(head)
+                if head.kind() == FileKind::Regular
+                    && to.as_os_str().as_bytes().ends_with(b"/")
+                    && !to.is_dir() =>
+            {
+                return Err(Failure::new(Code::NotFound, format!("there is no directory {}", to.display())));
+            }
             FilePiece::Head(head) => writer.begin(&head)?,
             FilePiece::Data(data) => writer.data(&data)?,
             FilePiece::Skipped(skipped) => writer.skip(&skipped.path),
@@ -158,7 +165,9 @@ async fn upload(cluster: &Cluster, from: &Path, given: &str, out: &Out) -> Resul
     let name =
         if named.is_empty() || named == b".." { base_name(full.as_os_str().as_bytes()) } else { named };
     let name = if name.is_empty() { b"root" } else { name };
-    let writer = cluster.admin.write_files(framework, &task, path.as_bytes(), name).await?;
+    // A missing directory must not become a file, which the next copy would replace.
+    let path = [path.as_bytes(), if path.ends_with('/') && full.is_file() { name } else { b"" }].concat();
+    let writer = cluster.admin.write_files(framework, &task, &path, name).await?;
     let (give, mut pieces) = mpsc::channel(PIECES_WAITING);
     let walking =
         tokio::task::spawn_blocking(move || walk(&full, &mut |piece| give.blocking_send(piece).is_ok()));
