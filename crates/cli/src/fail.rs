@@ -78,6 +78,10 @@ impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
         let what = error.to_string();
         match &error {
+            AdminError::Unavailable { what, masters, .. } if masters.iter().any(|(_, why)| why == "busy") => {
+                Self::new(Code::Unavailable, format!("{what}: the leader is busy, or cannot reach the agent"))
+                    .next("try again; `proffer agent list` shows which agents are connected")
+            }
             AdminError::Unavailable { .. } => Self::new(Code::Unavailable, what).next(WHERE_ARE_THE_MASTERS),
             // gRPC libraries say so, and nothing else, of calls that they have never heard of.
             AdminError::Refused { what, refused }

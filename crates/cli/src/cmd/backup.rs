@@ -45,11 +45,16 @@ async fn off_thread<F: Send + 'static, T: Send + 'static>(
 }
 
 /// Starts a transfer again after a change of leader or an agent's restart, unless `file` is a pipe.
-pub(super) async fn retried(file: &Path, transfer: impl AsyncFn() -> Result<(), Failure>) -> Result<(), Failure> {
+pub(super) async fn retried(
+    file: &Path,
+    transfer: impl AsyncFn() -> Result<(), Failure>,
+) -> Result<(), Failure> {
     let is_pipe = file == Path::new("-") || file.metadata().is_ok_and(|it| !it.is_file());
     for pause in RETRY_PAUSES.into_iter().filter(|_| !is_pipe) {
         match Box::pin(transfer()).await {
-            Err(failure) if failure.code == Code::Unavailable => tell!("proffer: {}; starting again", failure.what),
+            Err(failure) if failure.code == Code::Unavailable => {
+                tell!("proffer: {}; starting again", failure.what)
+            }
             done => return done,
         }
         sleep(pause).await;

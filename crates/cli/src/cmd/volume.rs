@@ -70,8 +70,14 @@ pub(crate) async fn volume(cluster: &Cluster, verb: VolumeVerb, out: &Out) -> Re
                 .map_err(refusal)?;
             report(out, &read(cluster, &named.volume).await?, "grew")
         }
-        VolumeVerb::Backup(args) => super::backup::retried(&args.file, async || super::backup::back_up(cluster, &args, out).await).await,
-        VolumeVerb::Restore(args) => super::backup::retried(&args.file, async || super::backup::restore(cluster, &args, out).await).await,
+        VolumeVerb::Backup(args) => {
+            super::backup::retried(&args.file, async || super::backup::back_up(cluster, &args, out).await)
+                .await
+        }
+        VolumeVerb::Restore(args) => {
+            super::backup::retried(&args.file, async || super::backup::restore(cluster, &args, out).await)
+                .await
+        }
         VolumeVerb::Move(args) => Box::pin(super::volume_move::run(cluster, &args, out)).await,
         VolumeVerb::Adopt(copy) => {
             let agent_id = match copy.agent {

@@ -232,9 +232,22 @@ async fn read_all(
         })
     };
     if !args.output.follow {
-        let mut result = Ok(());
+        let (mut result, mut lost) = (Ok(()), BTreeSet::new());
         for task in new.into_iter().take(TASKS_MAX) {
-            result = result.and(read(task, args.output.tail).await);
+            let one =
+                if lost.contains(&task) { continue } else { read(task.clone(), args.output.tail).await };
+            // Each further task of that agent would take as long to fail.
+            if one.as_ref().is_err_and(|it| it.code == Code::Unavailable) {
+                let rows = cluster
+                    .admin
+                    .tasks(&TaskFilter { framework: Some(framework), ..TaskFilter::default() })
+                    .await?;
+                let agent = rows.iter().find(|it| it.task_id.as_str() == task).map(|it| it.agent);
+                lost.extend(
+                    rows.iter().filter(|it| Some(it.agent) == agent).map(|it| it.task_id.to_string()),
+                );
+            }
+            result = result.and(one);
         }
         return result;
     }

@@ -254,6 +254,7 @@ impl Waiter<'_> {
         if !self.named().await.unwrap_or_default().iter().any(unchecked) {
             return Ok(());
         }
+        self.notify("without a health check, an instance counts as ready once it has started");
         tokio::time::sleep(SETTLE).await;
         for service in self
             .named()
