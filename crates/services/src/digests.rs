@@ -82,3 +82,62 @@ impl Digests {
         self.deleted.retain(|key| is_current(stored, key));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proffer_deployments::{InstanceId, Request};
+    use proffer_marathon::{Options, parse_app};
+    use proffer_types::Source;
+    use serde_json::json;
+
+    use super::*;
+
+    /// The tag moves at every step, between edits, restarts, rollbacks and failovers.
+    #[test]
+    fn a_configuration_keeps_its_first_image_in_random_histories() {
+        let id: PathId = "/web".parse().unwrap();
+        for seed in 0..100 {
+            let (mut desired, mut digests) = (Desired::new(Options::default()), Digests::default());
+            let (mut history, mut first) = (Vec::<String>::new(), BTreeMap::new());
+            for (step, choice) in
+                (1..).zip(proffer_types::canonical::digest(&seed.to_string()).map(usize::from))
+            {
+                let request = Request { now: u64::from(step), force: true, ..Request::default() };
+                let mut edit = desired.edit(request.now);
+                match (choice % 5, history.len()) {
+                    (0, 1..) => {
+                        edit.restore(&serde_json::from_str(&history[choice % history.len()]).unwrap())
+                    }
+                    (1, 1..) => _ = edit.restart(&id),
+                    (2, 1..) => digests = Digests::default(),
+                    _ => {
+                        let app = json!({"id": id, "mem": 32 + choice % 3, "instances": 1 + choice % 2, "container": {"docker": {"image": "web"}}});
+                        edit.put(parse_app(&app, &PathId::root()).unwrap().0);
+                    }
+                }
+                desired = desired.submit(edit.finish().unwrap(), &request).unwrap().0;
+                let service = desired.tree().get(&id).unwrap();
+                let instance = InstanceId {
+                    service: id.clone(),
+                    uuid: u128::from(service.last_config_change_at.0) << 80,
+                };
+                let task = TaskId { instance, container: None, attempt: 1 };
+                let image: [u8; 32] = *first.entry(service.last_config_change_at).or_insert([step; 32]);
+                let expected = (image[0] != step).then(|| format!("sha256:{}", hex(&image)));
+                assert_eq!(digests.of(service, &task), expected.as_ref(), "seed {seed}, step {step}");
+                digests.learn(
+                    &desired,
+                    &task,
+                    &Status {
+                        image: Some(image),
+                        ..Status::new(TaskState::Running, Reason::None, Source::Agent)
+                    },
+                );
+                digests.record_in(&mut desired);
+                digests.prune(&desired);
+                assert!(!digests.has_unsaved());
+                history.push(json!(**desired.tree().get(&id).unwrap()).to_string());
+            }
+        }
+    }
+}
