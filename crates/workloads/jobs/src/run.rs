@@ -223,12 +223,23 @@ impl Run {
         if outcome == Outcome::Success { &mut self.succeeded } else { &mut self.failed }.insert(name.index);
     }
 
+    /// Whether an index of an array would be repeated if it failed now.
+    pub(crate) fn repeats_index(&self, index: u32, now: u64) -> bool {
+        matches!(self.layout, Layout::Array(_))
+            && self.failure.is_none()
+            && self.allowed_retries(now).is_some_and(|most| self.retry(index).failures < most)
+    }
+
+    fn allowed_retries(&self, now: u64) -> Option<u32> {
+        let policy = self.policy();
+        policy.retries.filter(|_| policy.deadline_ms.is_none_or(|limit| now <= self.created_ms + limit))
+    }
+
     /// Returns whether the index, or the gang, gets another attempt.
     fn schedule_retry(&mut self, index: u32, outcome: Outcome, now: u64) -> bool {
         let (policy, key) = (self.policy(), self.retry_key(index));
         let mut retry = self.retries.remove(&key).unwrap_or_default();
-        let is_late = policy.deadline_ms.is_some_and(|limit| now > self.created_ms + limit);
-        let allowed = policy.retries.filter(|_| !is_late);
+        let allowed = self.allowed_retries(now);
         let delay = match outcome {
             _ if self.failure.is_some() => return false,
             Outcome::Dropped if retry.drops < limits::DROPS => {

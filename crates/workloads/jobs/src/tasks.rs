@@ -12,8 +12,8 @@ use crate::{Jobs, Layout, Run};
 
 /// Added to a time limit before a task on an unreachable agent counts as ended, for the differences between clocks.
 const LIMIT_MARGIN_MS: u64 = 10_000;
-/// How long a gang waits for an unreachable member. Often only its agent is down, and the gang still works.
-const GANG_PATIENCE_MS: u64 = 300_000;
+/// How long a gang or an array waits for an unreachable task. Often only its agent is down, and the task still works.
+const PATIENCE_MS: u64 = 300_000;
 
 /// A task id: `job:ID:RUN:INDEX:ATTEMPT`. No id of a service or package has a colon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,14 +135,15 @@ impl Tasks {
         let ended = Vec::from_iter(unreachable.filter_map(|(name, task)| {
             let run = jobs.run_of(name).filter(|run| run.awaits(name));
             let limit_ms = run.and_then(|run| run.definition.as_ref()?.time_limit_ms());
+            let is_overdue = now > task.status.wall_ms + PATIENCE_MS;
             let why = if limit_ms.is_some_and(|it| {
                 now > it.saturating_add(task.started_ms.unwrap_or(task.status.wall_ms) + LIMIT_MARGIN_MS)
             }) {
                 "the task's time limit has passed"
-            } else if (task.is_killed || now > task.status.wall_ms + GANG_PATIENCE_MS)
-                && run.is_some_and(|run| self.is_split_gang(run))
-            {
+            } else if (task.is_killed || is_overdue) && run.is_some_and(|run| self.is_split_gang(run)) {
                 "the gang has stopped without this member, which may still run"
+            } else if is_overdue && run.is_some_and(|run| run.repeats_index(name.index, now)) {
+                "the index is retried, although this attempt may still run"
             } else {
                 (task.is_killed && run.is_none_or(|run| run.is_stopped))
                     .then_some("the task may still run")?

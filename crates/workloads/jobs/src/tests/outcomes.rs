@@ -52,6 +52,21 @@ fn a_gang_is_retried_without_an_unreachable_member_unless_all_are_cut_off() {
 }
 
 #[test]
+fn an_unreachable_index_is_replaced_only_if_it_has_a_retry() {
+    for (labels, starts) in [("ARRAY=2 RETRIES=1", 3), ("ARRAY=2", 2), ("RETRIES=1", 1)] {
+        let mut world = World::new(4);
+        world.submit("a", "9000", labels);
+        world.settle();
+        let before = world.started.len();
+        world.end(&world.alive()[0], TaskState::Unreachable);
+        world.run_for(290);
+        assert_eq!(world.started.len(), before, "{labels}");
+        world.run_for(30);
+        assert_eq!((world.started.len(), world.alive().len()), (starts, before), "{labels}");
+    }
+}
+
+#[test]
 fn a_repeated_run_keeps_its_scheduled_time() {
     let mut world = World::new(1);
     world.define(&job("a", "1 1", &json!({"schedules": every("1 * * * *", "ALLOW")}))).unwrap();
