@@ -158,7 +158,8 @@ pub(super) async fn write<L>(
     };
     let begun = place.run(move |place| {
         let (sandbox, path) = place.open(true)?;
-        let name = from_proto::file_name(&start.name, "start.name")?;
+        let name =
+            if start.name == "." { ".".into() } else { from_proto::file_name(&start.name, "start.name")? };
         Ok(Writing::begin(sandbox, path, &name)?)
     });
     let mut writing = match begun.await {

@@ -494,13 +494,16 @@ impl Writing {
     /// Where a directory is at `path` the files go into it under `name`; else `path` is their name.
     pub(super) fn begin(sandbox: Sandbox, path: &Path, name: &Path) -> Result<Self, Error> {
         let base = match sandbox.look(path) {
+            Ok(_) if name == Path::new(".") => path.to_owned(),
             Ok((_, stat)) if FileType::from_raw_mode(stat.st_mode) == FileType::Directory => path.join(name),
             Ok(_) | Err(Error::NotFound(_)) => path.to_owned(),
             Err(error) => return Err(error),
         };
         let writing = Self { sandbox, base, open: None, sum: FilesEnd::default(), ended: false };
         // At once, before anything is sent in vain.
-        writing.parent(&writing.base)?;
+        if writing.base.file_name().is_some() {
+            writing.parent(&writing.base)?;
+        }
         Ok(writing)
     }
 
@@ -554,6 +557,10 @@ impl Writing {
     }
 
     fn make_directory(&self, path: &Path, head: &FileHead) -> Result<(), Error> {
+        // The root exists already.
+        if path.file_name().is_none() {
+            return Ok(());
+        }
         let (parent, name) = self.parent(path)?;
         match rustix::fs::mkdirat(&parent, &name, Mode::from_raw_mode(0o700)) {
             Ok(()) => {}

@@ -636,7 +636,10 @@ impl AdminService for Admin {
         };
         let target = relay::task(start.framework_id, &start.task_id)?;
         parsed(from_proto::task_path(&start.path, start.in_container, "start.path"))?;
-        parsed(from_proto::file_name(&start.name, "start.name"))?;
+        // With `.`, the contents of a directory go into `path` itself.
+        if start.name != "." {
+            parsed(from_proto::file_name(&start.name, "start.name"))?;
+        }
         let ask = Ask::WriteFiles(first);
         let mut link = self.relay.open(sight, target, DataAction::WriteFiles, ask).await?;
         // Of no effect behind an end, and refused without one, which the agent would wait for.

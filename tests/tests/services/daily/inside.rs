@@ -58,6 +58,12 @@ async fn cp_reaches_what_the_tasks_user_can_and_nothing_else() {
         "D=eng/shop/web:/mnt/proffer/sandbox/data; proffer cp in $D; proffer cp $D/in out; diff -r in out",
     )
     .await;
+    desk.ok("echo new > in/sub/a; D=eng/shop/web:/mnt/proffer/sandbox/data/in; proffer cp in/. $D; proffer cp $D/. out; diff -r in out").await;
+    for to in ["/srv", "fresh/", "/mnt/proffer/sandbox/data"] {
+        desk.says(&format!("D=eng/shop/web:{to}; proffer cp in/. $D; proffer cp ${{D%/}}/sub/a -"), 0, "new")
+            .await;
+    }
+    desk.says("proffer cp in/. eng/shop/web:/missing/in", 3, "No such file").await;
     for (script, code, text) in [
         ("proffer cp in/sub/a eng/shop/web:/missing/", 3, "No such file"),
         ("proffer cp eng/shop/web:/link missing/", 3, "no directory"),

@@ -116,7 +116,9 @@ async fn download(cluster: &Cluster, given: &str, to: &Path, out: &Out) -> Resul
     let to_stdout = to == Path::new("-");
     let target = match base_name(path.as_bytes()) {
         // Into an existing directory, as `cp` does.
-        name if !name.is_empty() && to.is_dir() => to.join(std::ffi::OsStr::from_bytes(name)),
+        name if !name.is_empty() && to.is_dir() && !path.ends_with("/.") => {
+            to.join(std::ffi::OsStr::from_bytes(name))
+        }
         _ => to.to_owned(),
     };
     let mut reader = cluster.admin.read_files(framework, &task, path.as_bytes()).await?;
@@ -165,6 +167,7 @@ async fn upload(cluster: &Cluster, from: &Path, given: &str, out: &Out) -> Resul
     let name =
         if named.is_empty() || named == b".." { base_name(full.as_os_str().as_bytes()) } else { named };
     let name = if name.is_empty() { b"root" } else { name };
+    let name = if from.as_os_str().as_bytes().ends_with(b"/.") { b"." } else { name };
     // A missing directory must not become a file, which the next copy would replace.
     let path = [path.as_bytes(), if path.ends_with('/') && full.is_file() { name } else { b"" }].concat();
     let writer = cluster.admin.write_files(framework, &task, &path, name).await?;
