@@ -38,6 +38,7 @@ async fn a_version_keeps_its_image_until_the_tag_is_pulled() {
     desk.says("proffer service restart eng/fixed --wait", 0, "keeps the image").await;
     desk.until("proffer logs eng/fixed", "first").await;
     desk.says("proffer service update eng/fixed --pull", 6, "cannot be checked").await;
+    desk.says("proffer service update eng/fixed --image $IMAGE", 6, "cannot be checked").await;
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ pub(super) async fn update(cluster: &Cluster, args: &UpdateArgs) -> Result<Chang
     // The precondition keeps this from undoing a change that came after the read.
     let query = format!(
         "&pull={}&keepImages={}&expect={}",
-        args.pull,
+        args.pull || args.image.is_some(),
         args.image.is_none(),
         basis([(id.as_str(), service.version)])
     );
