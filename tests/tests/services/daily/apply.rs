@@ -75,3 +75,27 @@ async fn a_set_prunes_only_what_it_created_in_its_roles() {
     desk.until(LIST, "/ads/web /eng/old /eng/other /eng/renamed\n").await;
     desk.says("proffer volume list", 0, "eng_db").await;
 }
+
+#[tokio::test]
+async fn cancelling_a_failed_rename_restores_the_service() {
+    let Some(desk) = Desk::start("cancelling_a_failed_rename_restores_the_service", &[]).await else {
+        return;
+    };
+    desk.write("d/web.yaml", &app("eng/web", "ports: [15001]"));
+    desk.ok(APPLY).await;
+    desk.write("d/web.yaml", &app("eng/new", "ports: [15001]\nmem: 900000000"));
+    desk.says(APPLY, 1, "proffer deployment cancel").await;
+    desk.ok("proffer deployment cancel $(proffer -q deployment list | head -1)").await;
+    desk.until("proffer exec eng/web -- echo restored", "restored").await;
+}
+
+#[tokio::test]
+async fn waiting_reports_an_unchanged_service_that_is_down() {
+    let Some(desk) = Desk::start("waiting_reports_an_unchanged_service_that_is_down", &[]).await else {
+        return;
+    };
+    desk.write("d/db.yaml", &app("eng/db", "mem: 900000000"));
+    desk.ok("proffer apply d --set shop").await;
+    desk.write("d/web.yaml", &app("eng/web", ""));
+    desk.says(APPLY, 1, "partly applied").await;
+}

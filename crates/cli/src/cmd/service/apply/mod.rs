@@ -205,9 +205,9 @@ impl<'a> Apply<'a> {
         let first = if all == json!([]) { Ok(Preview::default()) } else { attempt(String::new()).await };
         let has_conflict = first.as_ref().is_err_and(|it| matches!(it.code, Code::Usage | Code::Conflict));
         let mut planned = match first {
-            Err(failure) if has_conflict => {
-                without(left.keys().copied().collect()).await.map_err(|_| failure)?
-            }
+            Err(failure) if has_conflict => without(left.keys().copied().collect())
+                .await
+                .map_err(|it| if it.code == Code::Conflict { it } else { failure })?,
             other => other?,
         };
         plan.pruned = self
@@ -280,7 +280,13 @@ impl<'a> Apply<'a> {
     async fn perform(&self, plan: &mut Plan) -> Result<(), Failure> {
         let (cluster, change) = (self.cluster, self.args.change);
         let mut changes = Vec::new();
-        changes.extend(self.prune(plan.replaced.iter()).await?);
+        let mut query = format!("&pull={}", self.args.pull);
+        if self.input.projects.is_empty() {
+            // In one deployment with its successor, so that cancelling that restores it.
+            query += &removals(&plan.replaced);
+        } else {
+            changes.extend(self.prune(plan.replaced.iter()).await?);
+        }
         for ((files, project), record) in self.input.projects.iter().zip(&mut plan.projects) {
             let done =
                 Box::pin(compose::add(cluster, files.again(), &self.project_args(project, false))).await?;
@@ -292,13 +298,8 @@ impl<'a> Apply<'a> {
             changes.extend(done.changed);
         }
         if !self.input.services.is_empty() {
-            let changed = submit(
-                cluster,
-                json!(self.input.services).to_string().into_bytes(),
-                change,
-                &format!("&pull={}", self.args.pull),
-            )
-            .await?;
+            let changed =
+                submit(cluster, json!(self.input.services).to_string().into_bytes(), change, &query).await?;
             changes.push(self.wait(changed).await?);
         }
         for ((id, job), _) in
@@ -307,6 +308,10 @@ impl<'a> Apply<'a> {
             api::call::<Value>(cluster, request("PUT", &format!("jobs/{id}")).with_json(job.to_string()))
                 .await?;
         }
+        // The deployments have covered only the services that changed.
+        let unchanged = plan.services.iter().filter(|it| it.action == Action::Unchanged);
+        self.wait(Changed { services: unchanged.map(|it| it.id.clone()).collect(), ..Changed::default() })
+            .await?;
         for removed in self.prune(plan.pruned.iter()).await? {
             changes.push(self.wait(removed).await?);
         }
