@@ -125,6 +125,8 @@ async function jobs() {
   assert.equal(json('job runs eng.report').runs.length, 1);
   assert.equal((await other.goto(`${base}/ui/job-editor?job=eng.report`)).status(), 404);
   assert.equal(await post(other, '/ui/job-editor/save', { id: 'eng.report', cmd: 'false' }), 403);
+  // The page of a removed run reloads itself, which would interrupt the next navigation.
+  await page.goto(`${base}/ui/jobs`);
   cli('job remove --stop eng.report');
 }
 
