@@ -11,21 +11,27 @@ use crate::order::is_blocked;
 use crate::pinned::Pin;
 use crate::resident::Residents;
 use crate::rolling::{Bounds, Counts, step};
-use crate::{Actual, Change, Deployment, Desired, Instance, Route, Sharing, Stop, Want, victims};
+use crate::{
+    Actual, Change, Deployment, Desired, Failure, Instance, Route, Sharing, State, Stop, Want, victims,
+};
 
 /// The progress deadline of a service that reverts automatically and names none.
 const DEFAULT_DEADLINE_MS: u64 = 600_000;
-/// The default minimum healthy time of a service that has a deadline and no checks.
+/// The default minimum healthy time of a service without checks.
 const UNCHECKED_MIN_HEALTHY_MS: u64 = 5_000;
 
 pub(crate) fn deadline_ms(policy: DeployPolicy) -> Option<u64> {
     policy.progress_deadline_ms.or_else(|| policy.auto_revert.then_some(DEFAULT_DEADLINE_MS))
 }
 
+fn is_unchecked(spec: &Spec) -> bool {
+    spec.policy().min_healthy_ms == 0 && !spec.has_health_checks() && !spec.has_readiness_checks()
+}
+
 /// Without checks, a process that exits at once is good for a moment, and would end its deployment before any deadline.
-pub(crate) fn min_healthy_ms(spec: &Spec) -> u64 {
+fn min_healthy_ms(spec: &Spec) -> u64 {
     let policy = spec.policy();
-    let unchecked = policy.min_healthy_ms == 0 && !spec.has_health_checks() && !spec.has_readiness_checks();
+    let unchecked = is_unchecked(spec);
     match deadline_ms(policy) {
         Some(deadline) if unchecked => UNCHECKED_MIN_HEALTHY_MS.min(deadline / 2),
         // Its old instances stop first, so a broken upgrade would otherwise reach every agent.
@@ -251,12 +257,39 @@ impl<'a> Assessment<'a> {
         at_ms <= self.now
     }
 
+    /// How long a new instance must have been good before it counts.
+    pub(crate) fn probation_ms(&self) -> u64 {
+        self.change.and(self.target).map_or(0, |target| match min_healthy_ms(&target.spec) {
+            0 if self.is_unproven(target) => UNCHECKED_MIN_HEALTHY_MS,
+            stated => stated,
+        })
+    }
+
+    /// Whether a release without checks is replacing another, and may yet crash during its start.
+    /// One instance that lasts or succeeds settles that, so an upgrade waits once and not for each batch.
+    fn is_unproven(&self, target: &Service) -> bool {
+        let config = target.last_config_change_at;
+        let has_lasted = |it: &Instance| {
+            it.id.config() == config
+                && it.fitness(Some(&target.spec)) == Fitness::Good
+                && it.changed_ms() + UNCHECKED_MIN_HEALTHY_MS <= self.now
+        };
+        let has_succeeded = |it: &Failure| it.state == State::Finished && it.task.instance.config() == config;
+        is_unchecked(&target.spec)
+            && self
+                .desired
+                .stable(self.id)
+                .is_some_and(|it| it.last_config_change_at != config && it.spec.instances() > 0)
+            && !self.desired.last_failure(self.id).is_some_and(has_succeeded)
+            && !self.actual.instances(self.id).any(|it| has_lasted(it))
+    }
+
     fn classify(&mut self) {
         let (desired, actual, target) = (self.desired, self.actual, self.target);
         let victims = desired.facts.get(self.id).map(|facts| &facts.victims);
         let config = target.map(|target| target.last_config_change_at);
         let stable = desired.stable(self.id).map(|stable| stable.last_config_change_at);
-        let min_healthy_ms = self.change.and(target).map_or(0, |target| min_healthy_ms(&target.spec));
+        let min_healthy_ms = self.probation_ms();
         let removed = target.is_none() && !matches!(self.mode, Mode::Paused | Mode::Blocked);
         // Instances are sorted by configuration.
         let mut known: Option<(Version, Option<&Arc<Service>>)> = config.map(|config| (config, target));

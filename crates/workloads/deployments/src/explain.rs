@@ -3,7 +3,7 @@
 use proffer_marathon::status::{Cause, Explanation};
 use proffer_marathon::{PathId, Spec, Version};
 
-use crate::assess::{Assessment, Member, Mode, assess, min_healthy_ms};
+use crate::assess::{Assessment, Member, Mode, assess};
 use crate::changes::some_of;
 use crate::instance::Fitness;
 use crate::order::blockers;
@@ -241,7 +241,7 @@ impl<'a> Explainer<'a> {
                 Fitness::Unhealthy => "failing a health check".into(),
                 Fitness::Unchecked => "waiting for a health check to pass".into(),
                 Fitness::NotReady => "waiting for the readiness check to pass".into(),
-                Fitness::Recent => format!("not yet healthy for {}", duration(min_healthy_ms(spec))),
+                Fitness::Recent => format!("not yet healthy for {}", duration(self.service.probation_ms())),
                 _ => "starting".to_owned(),
             };
             let task = member.instance.tasks.iter().find(|task| task.fitness(Some(spec)) == fitness);

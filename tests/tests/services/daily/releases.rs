@@ -93,3 +93,18 @@ async fn the_edge_proxy_uses_green_instances_after_their_promotion() {
     desk.ok(&format!("proffer deployment promote --wait {deployment}")).await;
     assert_eq!(desk.ok(&visit).await, "green\n".repeat(4));
 }
+
+#[tokio::test]
+async fn a_release_without_checks_that_crashes_late_replaces_nothing() {
+    let Some(desk) = Desk::start("a_release_without_checks_that_crashes_late_replaces_nothing", &[]).await
+    else {
+        return;
+    };
+    let app = json!({"id": "eng/web", "cpus": 0.1, "cmd": "sleep $T; exit 3", "env": {"T": "3600"}});
+    desk.write("web.json", &app.to_string());
+    desk.ok("proffer service add web.json --wait").await;
+    let good = desk.ok("proffer exec eng/web -- printenv MESOS_TASK_ID").await;
+    desk.says("proffer service update eng/web -e T=1 --wait", 1, "keeps failing").await;
+    desk.ok("proffer service rollback eng/web --wait").await;
+    desk.says("proffer exec eng/web -- printenv MESOS_TASK_ID", 0, good.lines().next().unwrap()).await;
+}

@@ -414,3 +414,21 @@ fn scaling_down_stops_the_named_then_the_unhealthy_then_by_age() {
         assert_eq!(cluster.status("/web"), Status::Suspended);
     }
 }
+
+#[test]
+fn a_release_without_checks_must_last_once_before_it_replaces_another() {
+    let unchecked =
+        |cmd| app("/web", cmd, 4, json!({"healthChecks": [], "upgradeStrategy": {"maximumOverCapacity": 0}}));
+    for (end, census) in [(State::Failed, "v1=4 v2=1"), (State::Finished, "v2=4")] {
+        let mut cluster = Cluster::new(2, 20);
+        cluster.deploy(unchecked("v1"));
+        cluster.put([unchecked("v2")]);
+        cluster.wait(4_000);
+        assert_eq!(cluster.census(), "v1=4 v2=1");
+        cluster.report(&cluster.tasks_of("/web")[4], |status| status.state = end);
+        cluster.wait(4_000);
+        assert_eq!(cluster.census(), census);
+        cluster.wait(3_000);
+        assert!(cluster.census() == "v2=4" && cluster.is_idle());
+    }
+}

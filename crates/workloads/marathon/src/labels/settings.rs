@@ -134,7 +134,10 @@ impl Reader<'_> {
             progress_deadline_ms: self.read(key::PROGRESS_DEADLINE, "a duration such as 10m", deadline),
             auto_revert: self.flag(key::AUTO_REVERT) == Some(true),
             canary: self.read(key::CANARY, "a number of instances", count).unwrap_or(0),
-            min_healthy_ms: self.read(key::MIN_HEALTHY, "a duration such as 10s", duration_ms).unwrap_or(0),
+            // Zero selects the default.
+            min_healthy_ms: self
+                .read(key::MIN_HEALTHY, "a duration such as 10s", duration_ms)
+                .map_or(0, |ms| ms.max(1)),
             blue_green: self.flag(key::BLUE_GREEN) == Some(true),
         };
         if policy.needs_promotion() && is_single_instance(self.labels) {
