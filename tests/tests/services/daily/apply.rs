@@ -81,6 +81,11 @@ async fn cancelling_a_failed_rename_restores_the_service() {
     let Some(desk) = Desk::start("cancelling_a_failed_rename_restores_the_service", &[]).await else {
         return;
     };
+    desk.push("exec sleep 3600");
+    desk.write(
+        "d/side/compose.yaml",
+        &format!("services:\n  car: {{image: '{}', cpus: 0.1, network_mode: host}}\n", desk.image()),
+    );
     desk.write("d/web.yaml", &app("eng/web", "ports: [15001]"));
     desk.ok(APPLY).await;
     desk.write("d/web.yaml", &app("eng/new", "ports: [15001]\nmem: 900000000"));
@@ -98,4 +103,9 @@ async fn waiting_reports_an_unchanged_service_that_is_down() {
     desk.ok("proffer apply d --set shop").await;
     desk.write("d/web.yaml", &app("eng/web", ""));
     desk.says(APPLY, 1, "partly applied").await;
+    desk.write(
+        "both.yaml",
+        &(app("eng/db", "mem: 900000000\nlabels: {PROFFER_SET: shop}") + &app("eng/api", "")),
+    );
+    desk.says("proffer service add both.yaml --wait", 1, "/eng/db").await;
 }

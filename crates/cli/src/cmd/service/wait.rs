@@ -25,6 +25,8 @@ const FAILURES_MAX: u32 = 3;
 const ROUND_MS: u64 = 900;
 /// How long instances without a health check must keep running. Shorter than the default backoff.
 const SETTLE: Duration = Duration::from_millis(500);
+/// How long an unchanged service may stay down after a deployment, which may have repaired what it depends on.
+const RECOVERY: Duration = Duration::from_secs(20);
 /// How long polling may fail, as during a failover.
 const OUTAGE: Duration = Duration::from_secs(60);
 /// Services whose failures are read in one poll.
@@ -35,7 +37,8 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the exit code.
 pub(super) async fn wait(cluster: &Cluster, changed: &Changed, timeout: Duration) -> Result<u8, Failure> {
-    let mut waiter = Waiter { cluster, changed, services: BTreeMap::new(), started_ms: 0 };
+    let mut waiter =
+        Waiter { cluster, changed, services: BTreeMap::new(), followed: BTreeSet::new(), started_ms: 0 };
     let Ok(result) = tokio::time::timeout(timeout, waiter.run()).await else {
         let unfinished = waiter.services.values().filter(|watch| !watch.is_done());
         let causes: String =
@@ -87,21 +90,41 @@ struct Waiter<'a> {
     cluster: &'a Cluster,
     changed: &'a Changed,
     services: BTreeMap<String, Watch>,
+    followed: BTreeSet<String>,
     /// When the deployment began.
     started_ms: u64,
 }
 
 impl Waiter<'_> {
     async fn run(&mut self) -> Result<(), Failure> {
+        let mut patience = Duration::ZERO;
         if let Some(id) = &self.changed.deployment {
-            return self.follow(id).await;
-        }
-        // Nothing changed, but an earlier deployment of the same definitions may be unfinished.
-        let named = self.named().await?;
-        for id in BTreeSet::from_iter(named.iter().filter_map(|service| service.deployment.as_ref())) {
             self.follow(id).await?;
+            patience = RECOVERY;
         }
-        named.iter().filter(|service| service.deployment.is_none()).try_for_each(at_target)
+        // An earlier deployment of the unchanged definitions may be unfinished.
+        for id in
+            BTreeSet::from_iter(self.unchanged().await?.into_iter().filter_map(|service| service.deployment))
+        {
+            self.follow(&id).await?;
+        }
+        let started = Instant::now();
+        loop {
+            let result = self.unchanged().await?.iter().try_for_each(at_target);
+            if result.is_ok() || started.elapsed() >= patience {
+                return result;
+            }
+            tokio::time::sleep(SETTLE).await;
+        }
+    }
+
+    /// The named services that no followed deployment has changed.
+    async fn unchanged(&self) -> Result<Vec<Service>, Failure> {
+        let is_unchanged = |id: &String| !self.followed.contains(id) && !self.changed.skipped.contains(id);
+        let mut named =
+            if self.changed.services.iter().any(is_unchanged) { self.named().await? } else { Vec::new() };
+        named.retain(|service| is_unchanged(&service.id));
+        Ok(named)
     }
 
     async fn named(&self) -> Result<Vec<Service>, Failure> {
@@ -188,6 +211,7 @@ impl Waiter<'_> {
                     Err(failure) => return Err(failure),
                 };
             (answered, self.started_ms) = (Instant::now(), deployment.started_ms);
+            self.followed.extend(deployment.services.iter().map(|it| it.id.clone()));
             match deployment.state {
                 DeploymentState::Succeeded => {
                     self.check_early_exits(&deployment).await?;
@@ -254,7 +278,7 @@ impl Waiter<'_> {
         if !self.named().await.unwrap_or_default().iter().any(unchecked) {
             return Ok(());
         }
-        self.notify("without a health check, an instance counts as ready once it has started");
+        self.notify("without a health check, only an early exit shows that an instance does not work");
         tokio::time::sleep(SETTLE).await;
         for service in self
             .named()

@@ -39,6 +39,9 @@ struct Plan {
     /// The pruned services that have a port or name that a new one needs.
     #[serde(skip)]
     replaced: Vec<String>,
+    /// Whether the new service is in a project, and so is deployed before the others.
+    #[serde(skip)]
+    project_replaces: bool,
 }
 
 struct Apply<'a> {
@@ -191,6 +194,7 @@ impl<'a> Apply<'a> {
             plan.projects.push(done.record);
         }
         query += &removals(&by_projects);
+        let projects = json!(all[self.input.services.len()..]).to_string().into_bytes();
         let (all, left) = (
             json!(all),
             BTreeMap::from_iter(self.absent().filter(|(_, it)| self.args.prune && it.set == self.args.set)),
@@ -215,6 +219,8 @@ impl<'a> Apply<'a> {
             .await?;
         if has_conflict {
             planned = without(plan.pruned.iter().collect()).await?;
+            plan.project_replaces = !self.input.projects.is_empty()
+                && preview(self.cluster, projects, self.args.change, &query).await.is_err();
             plan.replaced = plan.pruned.iter().filter(|id| is_service(id)).cloned().collect();
             for id in plan.replaced.clone() {
                 if without(plan.replaced.iter().filter(|it| **it != id).collect()).await.is_ok() {
@@ -281,7 +287,7 @@ impl<'a> Apply<'a> {
         let (cluster, change) = (self.cluster, self.args.change);
         let mut changes = Vec::new();
         let mut query = format!("&pull={}", self.args.pull);
-        if self.input.projects.is_empty() {
+        if !plan.project_replaces {
             // In one deployment with its successor, so that cancelling that restores it.
             query += &removals(&plan.replaced);
         } else {
@@ -308,10 +314,7 @@ impl<'a> Apply<'a> {
             api::call::<Value>(cluster, request("PUT", &format!("jobs/{id}")).with_json(job.to_string()))
                 .await?;
         }
-        // The deployments have covered only the services that changed.
-        let unchanged = plan.services.iter().filter(|it| it.action == Action::Unchanged);
-        self.wait(Changed { services: unchanged.map(|it| it.id.clone()).collect(), ..Changed::default() })
-            .await?;
+
         for removed in self.prune(plan.pruned.iter()).await? {
             changes.push(self.wait(removed).await?);
         }
