@@ -167,7 +167,8 @@ async fn upload(cluster: &Cluster, from: &Path, given: &str, out: &Out) -> Resul
     let name =
         if named.is_empty() || named == b".." { base_name(full.as_os_str().as_bytes()) } else { named };
     let name = if name.is_empty() { b"root" } else { name };
-    let name = if from.as_os_str().as_bytes().ends_with(b"/.") { b"." } else { name };
+    let is_contents = from.as_os_str().as_bytes().ends_with(b"/.");
+    let name = if is_contents { b"." } else { name };
     // A missing directory must not become a file, which the next copy would replace.
     let path = [path.as_bytes(), if path.ends_with('/') && full.is_file() { name } else { b"" }].concat();
     let writer = cluster.admin.write_files(framework, &task, &path, name).await?;
@@ -189,7 +190,13 @@ async fn upload(cluster: &Cluster, from: &Path, given: &str, out: &Out) -> Resul
     let walked = walking.await.map_err(|died| Failure::new(Code::Failed, format!("read files: {died}")))?;
     // An error of the local read is the cause of an incomplete upload: report it first.
     walked?;
-    let (files, bytes) = writer.finish().await?;
+    let (files, bytes) = writer.finish().await.map_err(Failure::from).map_err(|it| {
+        if is_contents && it.what.contains("is not a file name") {
+            it.next("`DIR/.` needs masters and an agent of release 0.5; copy the directory's entries by name")
+        } else {
+            it
+        }
+    })?;
     Ok(progress.finish(&FilesEnd { files, bytes, skipped: sum.skipped }, out))
 }
 
