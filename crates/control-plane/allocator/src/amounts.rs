@@ -53,6 +53,17 @@ impl Amounts {
         }
     }
 
+    /// Subtracts as much as there is.
+    pub(crate) fn less(mut self, part: &Self) -> Self {
+        for (sum, amount) in self.known.iter_mut().zip(part.known) {
+            *sum = sum.saturating_sub(amount);
+        }
+        for (kind, sum) in &mut self.custom {
+            *sum = sum.saturating_sub(part.custom.get(kind).copied().unwrap_or(0));
+        }
+        self
+    }
+
     /// The dominant share: the greatest part that `self` is of any kind there is in `total`; 0/1 for nothing.
     pub(crate) fn dominant(&self, total: &Amounts) -> Fraction {
         let known = self.known.iter().zip(&total.known);

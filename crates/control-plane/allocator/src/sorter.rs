@@ -262,6 +262,17 @@ impl Sorter {
         fork.map_or(Ordering::Equal, |(a, b)| self.node(*a).key.cmp(&self.node(*b).key))
     }
 
+    /// Whether a client's team would have a smaller share than another active team, if it did not hold `part`.
+    pub(crate) fn would_precede(&self, client: u32, part: &Amounts) -> bool {
+        let Some(team) = self.path(client).pop() else { return false };
+        let node = self.node(team);
+        let share = node.amounts.clone().less(part).dominant(&self.total).weighted(node.weight_milli);
+        self.node(ROOT)
+            .children
+            .values()
+            .any(|it| *it != team && self.node(*it).active > 0 && share < self.key_of(*it).0)
+    }
+
     /// A client's dominant share, before weights.
     pub(crate) fn share(&self, client: u32) -> Fraction {
         self.node(self.leaves[client as usize]).amounts.dominant(&self.total)

@@ -6,8 +6,9 @@
 
 mod access;
 mod plan;
+mod starved;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use proffer_types::demand::Purpose;
 use proffer_types::{AgentId, Quantities, Resources, Role};
@@ -28,8 +29,7 @@ const PERIOD_MS: u64 = 10_000;
 /// Planning may examine this many agents and tasks per millisecond, and save that up for `BURST_MS`.
 const WORK_PER_MS: u64 = 100;
 const BURST_MS: u64 = 2_000;
-/// How long a team without any batch work waits before it has room held out of turn.
-const STARVED_MS: u64 = 60_000;
+
 /// How long a demand's first hold keeps room idle behind tasks without a time limit.
 const PATIENCE_MS: u64 = 600_000;
 /// Holds for the batch work of one client.
@@ -58,6 +58,8 @@ pub(crate) struct Holds {
     pub(crate) is_stale: bool,
     planned_ms: u64,
     starved_ms: u64,
+    /// Since when a client's service has been seen waiting.
+    waiting_services: BTreeMap<u32, u64>,
     /// The work done so far, on a scale of `WORK_PER_MS` per millisecond of cluster time.
     work: u64,
     /// Until when a client's tag is not planned for.
@@ -200,43 +202,6 @@ impl Allocator {
     ) -> bool {
         let Some(occupants) = occupants else { return false };
         self.hold_first(self.overtaken(taker, tag, at), occupants)
-    }
-
-    /// A team whose services exceed its fair share is never next. It still gets to run one job at a time.
-    pub(crate) fn hold_for_starved(&mut self, occupants: Occupants<'_>) {
-        if self.now_ms < self.holds.starved_ms + STARVED_MS / 4 {
-            return;
-        }
-        self.holds.starved_ms = self.now_ms;
-        let mut starved = Vec::from_iter(self.queuing.iter().filter(|it| {
-            self.active.contains(*it) && self.client(*it).queue.served_ms + STARVED_MS <= self.now_ms
-        }));
-        if starved.is_empty() {
-            return;
-        }
-        starved.sort_by_key(|it| self.client(*it).queue.served_ms);
-        let agents = self.agents.iter().flatten().filter(|it| it.reach != crate::Reach::Lost);
-        let busy = BTreeSet::from_iter(agents.flat_map(|it| occupants(it.id)).map(|it| it.role.team()));
-        for client in starved {
-            let team = self.client(client).role.team();
-            if !busy.contains(team)
-                && !self
-                    .holds
-                    .all
-                    .iter()
-                    .any(|it| it.purpose == Purpose::Batch && self.client(it.client).role.team() == team)
-            {
-                self.hold_first(
-                    self.client(client)
-                        .queue
-                        .waiting()
-                        .take(OVERTAKEN_MAX)
-                        .map(|it| (client, it.tag))
-                        .collect(),
-                    occupants,
-                );
-            }
-        }
     }
 
     /// Holds room for the first of these demands that has none and finds a place.

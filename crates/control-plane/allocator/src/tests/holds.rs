@@ -565,3 +565,20 @@ fn held_requests_start_in_time_and_no_usable_room_stays_idle() {
     };
     assert!((first.parse().unwrap()..end.parse().unwrap()).map(one).sum::<usize>() > 20);
 }
+
+#[test]
+fn a_service_is_not_starved_by_the_share_of_its_teams_batch_work() {
+    for (services, batch, expected) in [("cpus:1", "cpus:5", 7), ("cpus:5", "cpus:1", 6)] {
+        let mut world = World::new(&["cpus:10"]);
+        world.demand("a", demand(services, 1));
+        world.submit("a", batch, 1, 9_000);
+        world.stagger("b", true);
+        world.submit("b", "cpus:1", 100, 40).time_limit_ms = Some(40_000);
+        world.submit("a", "cpus:1", 1, 0).purpose = Purpose::Service;
+        world.demand("a", demand("cpus:1", 1));
+        world.run_for(55);
+        assert_eq!(world.cpus("a"), 6);
+        world.run_for(30);
+        assert_eq!(world.cpus("a"), expected, "{services}");
+    }
+}
