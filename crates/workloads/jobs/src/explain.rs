@@ -87,7 +87,11 @@ impl Report<'_> {
                 run.job,
                 task.agent.text(self.cell)
             );
-            let message = format!("{name} is on {}, which is unreachable. It may still run", task.host);
+            let mut message = format!("{name} is on {}, which is unreachable. It may still run", task.host);
+            if self.tasks.is_split_gang(run) || run.repeats_index(name.index, self.now) {
+                let left_ms = (task.status.wall_ms + crate::tasks::PATIENCE_MS).saturating_sub(self.now);
+                message += &format!(". In {} s it counts as failed, and retries apply", left_ms / 1000);
+            }
             Waiting { would_help: Some(help), ..says("unreachable", message) }
         } else if run.is_ending() {
             let why = run.failure.as_deref().unwrap_or("a member of the gang has ended");

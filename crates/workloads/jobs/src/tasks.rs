@@ -13,7 +13,7 @@ use crate::{Jobs, Layout, Run};
 /// Added to a time limit before a task on an unreachable agent counts as ended, for the differences between clocks.
 const LIMIT_MARGIN_MS: u64 = 10_000;
 /// How long a gang or an array waits for an unreachable task. Often only its agent is down, and the task still works.
-const PATIENCE_MS: u64 = 300_000;
+pub(crate) const PATIENCE_MS: u64 = 300_000;
 
 /// A task id: `job:ID:RUN:INDEX:ATTEMPT`. No id of a service or package has a colon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -154,7 +154,7 @@ impl Tasks {
     }
 
     /// A gang that is cut off as a whole may still be working, and must not run twice.
-    fn is_split_gang(&self, run: &Run) -> bool {
+    pub(crate) fn is_split_gang(&self, run: &Run) -> bool {
         let unreachable =
             self.of(&run.job, &run.id).filter(|(_, task)| task.status.state == TaskState::Unreachable);
         matches!(run.layout, Layout::Gang(size) if unreachable.count() < size as usize)

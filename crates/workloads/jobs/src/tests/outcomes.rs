@@ -61,6 +61,8 @@ fn an_unreachable_index_is_replaced_only_if_it_has_a_retry() {
         world.end(&world.alive()[0], TaskState::Unreachable);
         world.run_for(290);
         assert_eq!(world.started.len(), before, "{labels}");
+        let message = world.report("a", |report, entry| report.explain(entry)).runs.remove(0).message;
+        assert_eq!(message.contains("retries apply"), starts > before, "{message}");
         world.run_for(30);
         assert_eq!((world.started.len(), world.alive().len()), (starts, before), "{labels}");
     }
