@@ -73,6 +73,7 @@ impl<'a> Assessment<'a> {
             let (placed, others, avoided, vacancies, affinity) = Default::default();
             let (service, count) = (base.clone(), vacant.len() as u32);
             self.request(Want {
+                seeks_second_host: false,
                 service,
                 count,
                 placed,

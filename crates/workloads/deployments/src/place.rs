@@ -151,7 +151,7 @@ impl<'a> Placer<'a> {
         let may_defer = waiting
             .as_ref()
             .is_some_and(|it| it.deferred_ms.is_none_or(|since| now.abs_diff(since) < SPREAD_MS));
-        let mut has_deferred = false;
+        let (mut has_deferred, mut is_crowded) = (false, false);
         // A resident instance with volumes has no choice of agent.
         let has_choice = want.only.is_none() && want.vacancies.iter().all(|vacancy| vacancy.home.is_none());
         let spares_gpus = spec.resources().milli_gpus == 0 && has_choice;
@@ -191,6 +191,10 @@ impl<'a> Placer<'a> {
             let slot = &mut self.slots[at];
             let load = spread.load(slot.agent);
             if !want.allows(slot.agent.id) || (want.only.is_some() && load.1 > 0) {
+                continue;
+            }
+            if want.seeks_second_host && load.1 + 1 == spec.instances() {
+                is_crowded = true;
                 continue;
             }
             let actual_rank = (penalty(slot.agent), load, others.contains(&slot.agent.id));
@@ -270,8 +274,9 @@ impl<'a> Placer<'a> {
             waiting.deferred_ms =
                 waiting.deferred_ms.filter(|_| used.is_empty()).or_else(|| has_deferred.then_some(now));
         }
-        // The next instance of a pinned service may need an offer that is declined now.
-        if ((missing > 0 && self.launches.len() == LAUNCHES_MAX) || (!used.is_empty() && spec.is_pinned()))
+        // The next instance of a pinned or crowded service may need an offer that is declined now.
+        if ((missing > 0 && self.launches.len() == LAUNCHES_MAX)
+            || (!used.is_empty() && (spec.is_pinned() || is_crowded)))
             && let Some(waiting) = &mut waiting
         {
             // The rest then looks like a want that has grown.

@@ -34,12 +34,24 @@ pub struct Want {
     /// For a per-agent or pinned service: the agents that lack an instance.
     pub(crate) only: Option<BTreeSet<AgentId>>,
     pub(crate) affinity: Affinity,
+    /// The last instance does not join all others on one agent, because other work may free room elsewhere.
+    pub(crate) seeks_second_host: bool,
 }
 
 impl Want {
     pub(crate) fn new(service: &Arc<Service>, count: u32) -> Self {
         let (placed, others, avoided, vacancies, only, affinity) = Default::default();
-        Self { service: service.clone(), count, placed, others, avoided, vacancies, only, affinity }
+        Self {
+            service: service.clone(),
+            count,
+            placed,
+            others,
+            avoided,
+            vacancies,
+            only,
+            affinity,
+            seeks_second_host: false,
+        }
     }
 
     pub(crate) fn key(&self) -> (PathId, Version) {
@@ -47,7 +59,8 @@ impl Want {
     }
 
     pub(crate) fn allows(&self, agent: AgentId) -> bool {
-        self.only.as_ref().is_none_or(|only| only.contains(&agent))
+        self.crowded() != Some(agent)
+            && self.only.as_ref().is_none_or(|only| only.contains(&agent))
             && self.affinity.agents.as_ref().is_none_or(|it| it.contains(&agent))
     }
 
@@ -134,6 +147,7 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
     planner.forget_versions();
     let Planner { next, mut plan, .. } = planner;
     plan.wants.sort_by_cached_key(|want| actual.waiting.get(&want.key()).map_or(now, |it| it.since_ms));
+    crate::spread::seek_second_hosts(&mut plan, desired, actual, now);
     let same = next.same_tree(desired)
         && Arc::ptr_eq(&next.deployments, &desired.deployments)
         && Arc::ptr_eq(&next.facts, &desired.facts)

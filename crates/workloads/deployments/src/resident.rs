@@ -135,6 +135,7 @@ impl<'a> Assessment<'a> {
         if !vacancies.is_empty() {
             let count = vacancies.len() as u32;
             self.request(crate::Want {
+                seeks_second_host: false,
                 service: service.clone(),
                 count,
                 placed,

@@ -4,12 +4,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use proffer_cluster::{Cluster, Fit, quantities};
+use proffer_types::Role;
 
 use crate::assess::Assessment;
-use crate::{Agent, AgentId, Pools, Want};
+use crate::{Actual, Agent, AgentId, Desired, Plan, Pools, Want};
 
 /// Larger services are spread only over agents. Each instance changes the rank of its whole zone, which takes time.
 const ZONED_INSTANCES_MAX: u32 = 100;
+
+/// How long the last instance waits for room on a second agent. Its role's batch work yields within that time.
+const SECOND_HOST_MS: u64 = 30_000;
 
 /// The instances in an agent's zone, and those on the agent.
 pub(crate) type Load = (u32, u32);
@@ -80,6 +84,67 @@ impl<'a> Spread<'a> {
         self.awaited = Some(awaited);
         is_deferred
     }
+}
+
+impl Want {
+    /// The agent that has all other instances, while the last one seeks another.
+    pub(crate) fn crowded(&self) -> Option<AgentId> {
+        let is_last = self.seeks_second_host && self.placed.len() as u32 + 1 == self.service.spec.instances();
+        self.placed.first().copied().filter(|_| is_last)
+    }
+}
+
+/// On a full cluster all instances would fit into the first room that becomes free, and then fail together.
+pub(crate) fn seek_second_hosts(plan: &mut Plan, desired: &Desired, actual: &Actual, now: u64) {
+    let busy = std::cell::LazyCell::new(|| without_other_work(desired, actual));
+    for want in &mut plan.wants {
+        let (spec, host) = (&want.service.spec, want.placed.first());
+        let has_choice = want.only.is_none()
+            && !spec.is_resident()
+            && !spec.is_pinned()
+            && spec.shared_directories().next().is_none();
+        // A crashed instance takes its room back at once.
+        let returns = host.is_some() && actual.last_ran.get(&want.key()) == host;
+        if spec.instances() < 2 || !has_choice || returns || want.placed.iter().any(|it| Some(it) != host) {
+            continue;
+        }
+        let since_ms =
+            actual.waiting.get(&want.key()).map_or(now, |it| it.offers.last_used_ms.unwrap_or(it.since_ms));
+        let fit = want.fit(actual);
+        want.seeks_second_host = now.abs_diff(since_ms) < SECOND_HOST_MS
+            && actual.cluster.agents.len() > 1
+            && busy.iter().any(|(agent, free)| {
+                Some(&agent.id) != host
+                    && !want.avoided.contains_key(&agent.id)
+                    && fit.lacks(agent, free).is_empty()
+            });
+        if want.seeks_second_host {
+            plan.wake_ms = plan.wake_ms.into_iter().chain([since_ms + SECOND_HOST_MS]).min();
+        }
+    }
+}
+
+/// The agents that run more than services, each with what would be free otherwise.
+fn without_other_work<'a>(desired: &Desired, actual: &'a Actual) -> Vec<(&'a Agent, Pools)> {
+    let mut others = BTreeMap::from_iter(
+        actual.agents().filter(|it| !it.disconnected).map(|it| (it.id, it.lent.scalar_array())),
+    );
+    for (id, service) in desired.tree.services().iter().filter(|(_, it)| !it.spec.is_resident()) {
+        let each = Fit::of(&service.spec, &[]).wanted;
+        for instance in actual.instances(id) {
+            others
+                .entry(instance.agent)
+                .and_modify(|left| *left = [0, 1, 2, 3].map(|kind| left[kind].saturating_sub(each[kind])));
+        }
+    }
+    let freed = |(id, amounts)| {
+        let agent = actual.agent(id)?;
+        let mut free = agent.free.clone();
+        let unreserved = free.entry(Role::star()).or_default();
+        *unreserved = unreserved.saturating_add(&quantities(amounts));
+        Some((agent, free))
+    };
+    others.into_iter().filter(|(_, amounts)| *amounts != [0; 4]).filter_map(freed).collect()
 }
 
 impl Assessment<'_> {

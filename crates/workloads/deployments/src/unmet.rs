@@ -56,7 +56,10 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
     };
     // An update gives its additional room back, so it need not wait for its role's turn either.
     let purpose = |want: &Want| {
-        if is_lost(want) || want.placed.len() < want.others.len() {
+        if is_lost(want)
+            || want.placed.len() < want.others.len()
+            || (want.crowded().is_some() && !want.others.is_empty())
+        {
             Purpose::Replacement
         } else {
             Purpose::Service
@@ -84,6 +87,11 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
                 shapes.iter_mut().for_each(|shape| shape.count = 1);
             }
             requests.hold(&role, id.as_str(), purpose(want), shapes);
+            // If no other room appears, batch work must not have taken the one that it has declined.
+            if let Some(agent) = want.crowded() {
+                let shape = Shape { agent: Some(agent), ..want.fit(actual).shape(1, [].into()) };
+                requests.hold(&role, (id.as_str(), agent), purpose(want), vec![shape]);
+            }
         }
     }
     requests

@@ -374,3 +374,35 @@ fn a_service_on_one_host_is_reported_and_its_next_deployment_spreads_it() {
     assert_eq!((cluster.spread(), only_host(&cluster)), (vec![1, 1], None));
     assert_eq!(only_host(&constrained(2, json!(["hostname", "CLUSTER"]))), None);
 }
+
+#[test]
+fn the_last_instance_waits_a_while_for_a_host_that_is_full_of_other_work() {
+    let mut cluster = Cluster::new(0, 0);
+    cluster.put([app("/a", "a", 3, json!({}))]);
+    let Cluster { desired, mut actual, now, .. } = cluster;
+    let (empty, full) = (agent(0, 8, "*"), agent(1, 8, "*"));
+    let lent = full.free[&super::role("*")].only_scalars();
+    actual.set_agent(empty.clone());
+    actual.set_agent(Agent {
+        free: [(super::role("*"), full.free[&super::role("*")].without(&lent))].into(),
+        lent,
+        ..full.clone()
+    });
+    let launched = |actual: &mut Actual, on: &Agent, after_ms| {
+        let offer = Offer {
+            agent: on.id,
+            role: super::role("services"),
+            resources: on.free.clone(),
+            ..Offer::default()
+        };
+        place(&plan(&desired, actual, now + after_ms).wants, &[offer], actual, now + after_ms).len()
+    };
+    assert_eq!([0, 29_000].map(|ms| launched(&mut actual, &empty, ms)), [2, 0]);
+    let waiting = plan(&desired, &actual, now);
+    let held = &requests(&waiting, &actual).queues[&super::role("services")];
+    let excluded = held.iter().map(|it| [empty.id, full.id].map(|id| it.demand.shapes[0].excludes(id)));
+    assert_eq!(Vec::from_iter(excluded), [[true, false], [false, true]]);
+    assert_eq!(waiting.wake_ms, Some(now + 30_000));
+    assert_eq!(launched(&mut actual.clone(), &full, 1), 1);
+    assert_eq!(launched(&mut actual, &empty, 30_000), 1);
+}
