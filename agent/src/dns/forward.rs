@@ -1,4 +1,4 @@
-//! Forwards queries for other names to the node's DNS servers. Nothing is cached.
+//! Forwards queries for other names to the node's DNS servers.
 //!
 //! The servers are asked in their configured order, because a later one may not know the private names of the first.
 
@@ -14,6 +14,8 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout, timeout_at};
+
+use super::cache::Cache;
 
 /// After this time without a response, the next server is asked as well.
 const STAGGER: Duration = Duration::from_millis(800);
@@ -39,10 +41,11 @@ const CLIENTS_MAX: usize = 8_192;
 pub(crate) struct Forwarder(Arc<Mutex<State>>);
 
 /// A request without its id, whether it came over TCP, and its servers: one task's must not respond for another's.
-type Key = (Vec<u8>, bool, Vec<SocketAddr>);
+pub(super) type Key = (Vec<u8>, bool, Vec<SocketAddr>);
 
 #[derive(Default)]
 struct State {
+    cache: Cache,
     /// Where the response to each query in flight will be published.
     flights: HashMap<Query, HashMap<Key, watch::Sender<Option<Message>>>>,
     /// The queries that hold sockets. Those that have a response still wait for the servers that have not responded.
@@ -95,6 +98,10 @@ impl Forwarder {
         let key = (rest.to_vec(), tcp, servers);
         let mut published = {
             let mut state = self.lock();
+            if let Some(mut response) = state.cache.get(&key, Instant::now()) {
+                response.metadata.id = u16::from_be_bytes(*id);
+                return Some(response);
+            }
             let same = state.flights.get(question);
             match same.and_then(|same| same.get(&key)) {
                 Some(flight) => (flight.receiver_count() < CLIENTS_MAX).then(|| flight.subscribe())?,
@@ -102,10 +109,12 @@ impl Forwarder {
                     return None;
                 }
                 None => {
+                    // A task that knew the id could forge a response, which others would get from the cache.
+                    let request = [&getrandom::u32().ok()?.to_ne_bytes()[..2], rest].concat();
                     let (flight, published) = watch::channel(None);
                     state.flights.entry(question.clone()).or_default().insert(key.clone(), flight);
                     state.total += 1;
-                    tokio::spawn(self.clone().fly(request.to_vec(), question.clone(), key));
+                    tokio::spawn(self.clone().fly(request, question.clone(), key));
                     published
                 }
             }
@@ -145,6 +154,10 @@ impl Forwarder {
                 }
                 Ok(Some(Err(_))) | Err(_) => {}
             }
+        }
+        // A later server may have responded only because the first was slow this once.
+        if let Some(((_, 0), response)) = responses.first_key_value() {
+            self.lock().cache.put(&key, response.clone(), began);
         }
         self.publish(&question, &key, responses.into_values().next());
         // A slow server must not be taken for one that is down.

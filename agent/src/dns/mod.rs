@@ -5,12 +5,14 @@
 
 mod abandoned;
 mod addresses;
+mod cache;
 mod forward;
 mod hold;
 mod members;
 mod proxy;
 mod resolver;
 mod server;
+mod splice;
 #[cfg(test)]
 mod tests;
 mod zone;

@@ -13,7 +13,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::dns::abandoned::Watchers;
-use crate::dns::{Addresses, Shared, sample};
+use crate::dns::{Addresses, Shared, sample, splice};
 
 /// The most connections. Further ones are reset.
 const CONNECTIONS_MAX: usize = 16_384;
@@ -79,7 +79,7 @@ pub(crate) async fn relay<F: Future<Output = ()>>(
             }
         };
         tokio::select! {
-            copied = tokio::io::copy_bidirectional(&mut client, &mut server) => if copied.is_ok() { return },
+            copied = splice::both_ways(&mut client, &mut server) => if copied.is_ok() { return },
             () = revoked, if is_member => {}
             () = abandoned(backend) => {}
         }

@@ -466,3 +466,20 @@ async fn a_doubtful_answer_waits_for_the_next_table() {
     };
     assert_eq!(tokio::join!(ask(), replace).0, Answer::Addresses(vec![ip(2)]));
 }
+
+#[tokio::test]
+async fn only_responses_of_the_first_server_are_cached_and_only_for_its_clients() {
+    let (first, asked) = scripted(ip(1), |name| {
+        (0, if name == "broken." { ResponseCode::ServFail } else { ResponseCode::NoError })
+    })
+    .await;
+    let (second, _) = scripted(ip(2), |_| (0, ResponseCode::NoError)).await;
+    let (server, state) = start(Zone::default()).await;
+    state.write().upstreams = vec![first, second];
+    for name in ["db.corp.", "db.corp.", "broken.", "broken."] {
+        assert_eq!(query(server, name, RecordType::A, false).await.answers.len(), 1);
+    }
+    assert_eq!(asked.load(Ordering::Relaxed), 3);
+    state.write().upstreams = vec![second];
+    assert_eq!(query(server, "db.corp.", RecordType::A, false).await.answers[0].data, ip(2).into());
+}
