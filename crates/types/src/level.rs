@@ -87,7 +87,7 @@ impl Command {
             | Self::SetRoles { .. }
             | Self::ReportVolumes { .. } => V0_3,
             Self::ChangeNetwork { .. } => V0_4,
-            Self::NoteContact { .. } | Self::SetSetting { .. } => V0_5,
+            Self::NoteContact { .. } | Self::ResumeAgents(_) | Self::SetSetting { .. } => V0_5,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }
             | Self::AddMaster { .. }

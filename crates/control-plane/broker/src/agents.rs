@@ -240,16 +240,30 @@ impl Broker {
         session.attachment = None;
         self.watch(agent);
         self.peers.insert(connection, Peer::Agent(agent));
-        let same = hello.boot_id == record.boot_id
-            && hello.digest == registry.digest_of_agent(agent, hello.last_seq);
-        let waiting = Waiting { replies: Vec::new(), then: Then::Agent { connection } };
-        if same {
-            let attach = attach(agent, &hello, None);
-            self.greeting.insert(connection, hello);
-            self.propose(caller, Command::AttachAgent(attach), waiting);
+        let resume = crate::resume::of(registry, record, &caller, &hello);
+        self.greeting.insert(connection, hello);
+        match resume {
+            Some(resume) => self.queue_resume(connection, resume),
+            None => self.attach_in_full(registry, caller, agent, connection),
+        }
+    }
+
+    pub(crate) fn attach_in_full(
+        &mut self,
+        registry: &Registry,
+        caller: Caller,
+        agent: AgentId,
+        connection: ConnectionId,
+    ) {
+        let (Some(hello), Some(record)) = (self.greeting.get(&connection), registry.agent(agent)) else {
+            return;
+        };
+        if hello.boot_id == record.boot_id && hello.digest == registry.digest_of_agent(agent, hello.last_seq)
+        {
+            let waiting = Waiting { replies: Vec::new(), then: Then::Agent { connection } };
+            self.propose(caller, Command::AttachAgent(attach(agent, hello, None)), waiting);
         } else {
-            self.greeting.insert(connection, hello);
-            self.effects.push(Effect::ToAgent { connection, order: AgentOrder::SendListing });
+            self.ask_for_listing(connection);
         }
     }
 

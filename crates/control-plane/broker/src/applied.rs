@@ -77,7 +77,11 @@ impl Broker {
                         confirm,
                         info_changed: *info_changed,
                     };
-                    self.agent_attached(registry, &what, agent_connection);
+                    let connection = match then {
+                        Some(Then::Resume(batch)) => batch.get(agent).map(|(it, _)| *it),
+                        _ => agent_connection,
+                    };
+                    self.agent_attached(registry, &what, connection);
                 }
                 Change::Rejected { rejection } => {
                     if let Some(connection) = agent_connection {
@@ -121,6 +125,7 @@ impl Broker {
         match waiting.then {
             Then::Accept { offers, .. } => self.give_back(offers.into_iter().flatten()),
             Then::Agent { connection } | Then::Report { connection } => self.send_away(registry, connection),
+            Then::Resume(batch) => self.resumes_lost(registry, batch),
             Then::Own { again } => self.at(self.now + AGAIN_MS, again),
             Then::Answer | Then::Call { .. } | Then::Subscribe { .. } => {}
         }
@@ -253,6 +258,7 @@ impl Broker {
                     None => {}
                 }
             }
+            Then::Resume(batch) => self.resumes_applied(registry, batch, changes),
             Then::Report { connection } => self.report_applied(registry, connection),
             Then::Answer | Then::Call { .. } | Then::Agent { .. } | Then::Own { .. } => {}
         }

@@ -21,6 +21,7 @@ mod networks;
 mod offers;
 pub mod preemption;
 mod quota;
+mod resume;
 mod revocable;
 mod rights;
 mod roles;
@@ -136,6 +137,8 @@ enum Then {
     },
     /// Part of an agent's session. If it is rejected or lost, the agent must connect again.
     Agent { connection: ConnectionId },
+    /// The Hellos of unchanged agents.
+    Resume(resume::Batch),
     /// An agent's report of its volumes. If it is rejected or lost, the agent must connect again.
     Report { connection: ConnectionId },
     /// A proposal of the leader itself. If it is lost, this timer runs again and decides anew.
@@ -174,6 +177,7 @@ pub struct Broker {
     greeting: BTreeMap<ConnectionId, Box<proffer_types::event::Hello>>,
     /// Connections of agents whose description is recorded only in part, because an upgrade is not finished.
     held_back: BTreeSet<ConnectionId>,
+    resumes: resume::Resumes,
     offers: BTreeMap<OfferId, LiveOffer>,
     /// An index of `offers` by agent.
     offers_of_agents: BTreeSet<(AgentId, OfferId)>,
@@ -221,6 +225,7 @@ impl Broker {
             peers: BTreeMap::new(),
             greeting: BTreeMap::new(),
             held_back: BTreeSet::new(),
+            resumes: resume::Resumes::default(),
             offers: BTreeMap::new(),
             offers_of_agents: BTreeSet::new(),
             offers_made: 0,

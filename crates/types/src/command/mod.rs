@@ -150,6 +150,18 @@ pub struct Held {
     pub status: Status,
 }
 
+/// An [`Attach`] that changes nothing but the attachment.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Resume {
+    pub agent: AgentId,
+    /// Who sent its Hello.
+    pub caller: Caller,
+    /// The attachment whose description and boot id it still has.
+    pub attachment: u64,
+    pub last_seq: u64,
+    pub digest: u64,
+}
+
 /// How an agent opens its session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attach {
@@ -221,6 +233,8 @@ pub enum Command {
     },
     /// An agent opens its session; differences between it and the record are resolved.
     AttachAgent(Attach),
+    /// Unchanged agents open their sessions. One that no longer matches its record is skipped.
+    ResumeAgents(Vec<Resume>),
     /// An agent missed its ping budget.
     MarkUnreachable {
         agent: AgentId,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use proffer_types::command::{
     AcceptPart, Ack, Attach, Command, CompletionReason, Entry, Held, Launch, Member, Operation, Refusal,
+    Resume,
 };
 use proffer_types::limits::GROUP_TASKS_MAX;
 use proffer_types::maintenance::ServiceOrder;
@@ -63,6 +64,18 @@ fn command(body: Body, problems: &mut Problems) -> Option<Command> {
             masters: masters(given.masters),
         },
         Body::Tick(pb::Tick {}) => Command::Tick,
+        Body::ResumeAgents(given) => {
+            let agents = given.agents.into_iter().map(|it| {
+                Some(Resume {
+                    agent: AgentId(it.agent),
+                    caller: caller(it.caller, ROOT.field("caller"), problems)?,
+                    attachment: it.attachment,
+                    last_seq: it.last_seq,
+                    digest: it.digest,
+                })
+            });
+            Command::ResumeAgents(agents.collect::<Option<_>>()?)
+        }
         Body::RegisterAgent(given) => Command::RegisterAgent {
             instance: request(&given.instance, ROOT.field("instance"), problems)?,
             info: agent_info(given.info, ROOT.field("info"), problems)?,

@@ -78,6 +78,7 @@ pub(crate) fn kind(body: &Body) -> u32 {
         Body::ChangeNetwork(_) => 240,
         Body::NoteContact(_) => 250,
         Body::SetSetting(_) => 251,
+        Body::ResumeAgents(_) => 252,
     }
 }
 
@@ -89,7 +90,7 @@ pub(crate) fn known_version(kind: u32) -> Option<u32> {
         ATTACH_AGENT => Some(4),
         STATUSES => Some(3),
         REGISTER_AGENT | CHANGE_ACCESS => Some(2),
-        16..=39 | 45..=46 | 100..=101 | 160..=161 | 230 | 240 | 250..=251 => Some(1),
+        16..=39 | 45..=46 | 100..=101 | 160..=161 | 230 | 240 | 250..=252 => Some(1),
         _ => None,
     }
 }
@@ -140,6 +141,15 @@ fn body(command: &Command, level: u32) -> Body {
                 .collect(),
         }),
         Command::Tick => Body::Tick(pb::Tick {}),
+        Command::ResumeAgents(agents) => Body::ResumeAgents(pb::ResumeAgents {
+            agents: Vec::from_iter(agents.iter().map(|it| pb::resume_agents::Resume {
+                agent: it.agent.0,
+                caller: Some(caller(&it.caller)),
+                attachment: it.attachment,
+                last_seq: it.last_seq,
+                digest: it.digest,
+            })),
+        }),
         Command::RegisterAgent { instance, info, boot_id } => Body::RegisterAgent(pb::RegisterAgent {
             instance: sixteen(instance.0),
             info: Some(agent_info(info, level)),

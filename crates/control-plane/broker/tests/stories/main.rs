@@ -13,6 +13,7 @@ mod offers;
 mod preemption;
 mod quota;
 mod reservations;
+mod resume;
 mod revocable;
 mod rights;
 mod settings;

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proffer_types::command::{Attach, Rejection};
+use proffer_types::agent::holdings_digest;
+use proffer_types::command::{Attach, Rejection, Resume};
 use proffer_types::record::{Status, Task};
 use proffer_types::{AgentState, LaunchId, Reason, TaskState, features};
 
@@ -31,6 +32,35 @@ struct Resolution {
 }
 
 impl Step<'_> {
+    /// Does what [`Self::attach_agent`] would, if that is no more than a new attachment. Otherwise it does nothing.
+    pub(super) fn resume_agent(&mut self, resume: &Resume) {
+        let &Resume { agent, ref caller, attachment, last_seq, digest } = resume;
+        let seen = self.state.launches_on_agent(agent).filter(|task| task.agent_seq <= last_seq);
+        let mut confirm = Vec::from_iter(seen.map(|task| (task.launch_id, agent_task_seq(task))));
+        let is_unchanged = self.state.access.refusal(caller).is_none()
+            && self.state.access.key_of_agent(agent) == caller.key()
+            && self.state.agent(agent).is_some_and(|it| {
+                it.attachment == attachment
+                    && it.is_reachable()
+                    && last_seq <= it.last_seq
+                    && !it.claims.unreported
+            })
+            && digest == holdings_digest(confirm.iter().copied());
+        if is_unchanged && let Some(record) = self.state.agents.get_mut(&agent) {
+            let attachment = attachment + 1;
+            (record.contact, record.attachment) = (proffer_types::agent::Contact::Normal, attachment);
+            confirm.retain(|(_, task_seq)| *task_seq > 0);
+            self.tell(Change::AgentAttached {
+                agent,
+                attachment,
+                forget: Vec::new(),
+                confirm,
+                info_changed: false,
+                returned: false,
+            });
+        }
+    }
+
     pub(super) fn attach_agent(&mut self, attach: &Attach) -> Result<(), Rejection> {
         let record = self.state.agent(attach.agent).ok_or(Rejection::UnknownAgent)?;
         if record.instance != attach.instance {

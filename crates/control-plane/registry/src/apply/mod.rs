@@ -71,6 +71,7 @@ impl Step<'_> {
         match &self.entry.command {
             Command::Form { cluster, masters } => self.form(*cluster, masters)?,
             Command::Tick => {}
+            Command::ResumeAgents(agents) => agents.iter().for_each(|it| self.resume_agent(it)),
             Command::RegisterAgent { instance, info, boot_id } => {
                 self.register_agent(*instance, info, *boot_id)?
             }

@@ -491,8 +491,16 @@ fn an_agent_is_bound_to_its_key() {
     }
     let changes = lab.run_as(agent_caller(1), attach.clone());
     assert!(matches!(changes[..], [Change::AgentAttached { .. }]), "{changes:?}");
+    let digest = lab.opening(agent).digest;
+    let resumes = |lab: &mut Lab, caller, attachment| {
+        let resume = proffer_types::command::Resume { agent, caller, attachment, last_seq: 0, digest };
+        !lab.run_as(Caller::master(), Command::ResumeAgents(vec![resume])).is_empty()
+    };
+    let callers = [agent_caller(2), Caller::anonymous(), agent_caller(1), agent_caller(1)];
+    assert_eq!(callers.map(|it| resumes(&mut lab, it, 1)), [false, false, true, false]);
     lab.orders(AccessOrder::RevokeNode { key: KeyId([1; 32]) });
     assert_eq!(rejected(&lab.run_as(agent_caller(1), attach)), Rejection::NodeRevoked);
+    assert!(!resumes(&mut lab, agent_caller(1), 2));
 }
 
 #[test]
