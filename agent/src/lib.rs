@@ -32,3 +32,4 @@ pub mod start;
 pub mod volumes;
 
 pub use effects::Error;
+pub use session::compact;

@@ -3,6 +3,7 @@
 //! One worker does this while the agent runs. It passes messages on without interpreting them. The driver closes a
 //! stream by dropping its end.
 
+pub mod compact;
 pub(crate) mod masters;
 
 use std::time::Duration;
@@ -16,6 +17,7 @@ use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_client::AgentServiceClient;
 use proffer_wire::agent::v1::master_item::Item;
 use proffer_wire::from_proto;
+use proffer_wire::status::Problem;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
@@ -86,6 +88,10 @@ pub(crate) struct Worker {
     backoff: Duration,
     /// The next attempt waits a random time up to this, so that not all agents reach a new leader at once.
     spread_ms: u64,
+    /// Until then a master with a standby session is not dialled: it calls this agent if it is elected.
+    call_deadline: Option<Instant>,
+    /// The master to try first.
+    preferred: Option<String>,
     keys: Keys,
     discovery: Discovery,
     /// Whether this agent encrypts, now that `leader` is asked for.
@@ -109,6 +115,8 @@ pub(crate) struct Worker {
 enum Outcome {
     /// The master named this address as the leader's.
     Redirect(String),
+    /// The leader wants the next attempt after this time.
+    Busy(u64),
     /// No session was opened.
     Nowhere,
     /// A session was open, and has ended.
@@ -142,6 +150,8 @@ impl Worker {
             streams: 0,
             backoff: BACKOFF_MIN,
             spread_ms: 0,
+            call_deadline: None,
+            preferred: None,
             failures: Vec::new(),
             complained: None,
             events,
@@ -155,7 +165,10 @@ impl Worker {
             if self.wanted.wait_for(|wanted| *wanted).await.is_err() {
                 return;
             }
-            pause(std::mem::take(&mut self.spread_ms)).await;
+            tokio::select! {
+                () = pause(std::mem::take(&mut self.spread_ms)) => {}
+                () = self.connections.called() => {}
+            }
             if self.seek().await.is_none() {
                 return;
             }
@@ -178,7 +191,9 @@ impl Worker {
         }
         self.learn_masters();
         for _ in 0..self.masters.len() {
-            let mut address = self.next_leader().unwrap_or_else(|| self.masters[self.next].clone());
+            let preferred = self.preferred.take();
+            let mut address =
+                self.next_leader().or(preferred).unwrap_or_else(|| self.masters[self.next].clone());
             for hop in 0..=HOPS_MAX {
                 if !*self.wanted.borrow() {
                     return Some(());
@@ -186,11 +201,19 @@ impl Worker {
                 match self.attempt(&address).await {
                     Outcome::Redirect(leader) if hop < HOPS_MAX => address = leader,
                     Outcome::Redirect(_) | Outcome::Nowhere => break,
+                    Outcome::Busy(retry_ms) => {
+                        self.complain();
+                        (self.spread_ms, self.preferred) = (retry_ms, Some(address));
+                        sleep(Duration::from_millis(retry_ms)).await;
+                        return Some(());
+                    }
                     Outcome::Served => {
                         // It may be stopped, and keep this agent waiting. The others know more.
                         if self.masters[self.next] == address {
                             self.next = (self.next + 1) % self.masters.len();
                         }
+                        // If only this session has failed, no other master will call.
+                        self.preferred = self.call_deadline.map(|_| address);
                         self.backoff = BACKOFF_MIN;
                         self.complained = None;
                         return Some(());
@@ -263,8 +286,12 @@ impl Worker {
     async fn attempt(&mut self, address: &str) -> Outcome {
         let credentials = self.keys.credentials();
         let encrypted = credentials.is_some();
-        let dialled = tokio::select! {
-            dialled = self.connections.connect(address, credentials.as_ref()) => dialled,
+        let dial = async {
+            let standby = self.connections.standby(address, credentials.as_ref(), self.call_deadline).await;
+            (standby, self.connections.connect(address, credentials.as_ref()).await)
+        };
+        let (standby, dialled) = tokio::select! {
+            dialled = dial => dialled,
             () = elected(self.leader.clone(), self.epoch, address) => return Outcome::Nowhere,
         };
         let channel = match dialled {
@@ -285,10 +312,20 @@ impl Worker {
             return Outcome::DriverGone;
         }
         let discovery = self.discovery.clone();
-        let messages = ReceiverStream::new(from_driver).map(move |message| discovery.complete(message));
+        let messages = ReceiverStream::new(from_driver)
+            .map(move |message| discovery.complete(compact::announce(message)));
+        let open = async {
+            match standby {
+                Some(standby) => {
+                    tracing::info!(master = address, "resuming the standby session");
+                    Ok(standby.resume(messages))
+                }
+                None => client.session(messages).await.map(tonic::Response::into_inner),
+            }
+        };
         // The master answers after the Hello, which the driver sends now.
         let opened = tokio::select! {
-            opened = timeout(FIRST_ANSWER, client.session(messages)) => opened,
+            opened = timeout(FIRST_ANSWER, open) => opened,
             _ = &mut closed => return Outcome::Nowhere,
             () = elected(self.leader.clone(), self.epoch, address) => Ok(Err(Status::unavailable(REPLACED))),
         };
@@ -298,7 +335,12 @@ impl Worker {
                 (Outcome::Nowhere, format!("does not respond within {} s", FIRST_ANSWER.as_secs()))
             }
             Ok(Err(status)) => self.failed(address, &status),
-            Ok(Ok(response)) => self.serve(address, (stream, encrypted), response.into_inner(), closed).await,
+            Ok(Ok(inbound)) => {
+                let ended = self.serve(address, (stream, encrypted), inbound, closed).await;
+                // A leader that hands over names its successor to all agents at once.
+                self.call_deadline = self.connections.call_deadline();
+                ended
+            }
         };
         self.discovery.set_session(false);
         if !matches!(outcome, Outcome::Served) {
@@ -337,6 +379,9 @@ impl Worker {
             };
             match message {
                 Ok(Some(mut message)) => {
+                    if let Err(error) = compact::expand(&mut message) {
+                        return (Outcome::Nowhere, format!("sent endpoints that cannot be read: {error}"));
+                    }
                     let other_items = take_other_items(&mut message);
                     let Some((epoch, orders)) = read(message) else {
                         let why = "sent a message without an epoch: it is not a compatible master";
@@ -407,7 +452,7 @@ impl Worker {
 
 fn connections(masters: &[String], keys: &Keys) -> Connections {
     let keys = keys.clone();
-    Connections::watch(masters, HABITS, None, move || {
+    Connections::of_agent(masters, HABITS, None, move || {
         if !keys.have_joined() {
             keys.refresh().map_err(drop)?;
         }
@@ -475,6 +520,10 @@ fn refused(status: &Status) -> (Outcome, String) {
         return (Outcome::Nowhere, why);
     }
     let message = status.message();
+    if let Problem::Busy { retry_ms, .. } = Problem::from_status(status) {
+        let retry_ms = retry_ms.clamp(BACKOFF_MIN.as_millis() as u64, BACKOFF_MAX.as_millis() as u64);
+        return (Outcome::Busy(retry_ms), format!("is busy: {message}"));
+    }
     let why = match status.code() {
         Code::Unimplemented if message.is_empty() => "serves no agents: is it a master's address?".to_owned(),
         Code::Unimplemented => format!("does not support this agent's version: {message}"),
@@ -563,6 +612,8 @@ mod tests {
         assert_eq!(why(Status::invalid_argument("ports: 70000")), "refuses this agent: ports: 70000");
         assert!(why(Status::unimplemented("")).contains("address"));
         assert!(why(Status::unimplemented("volumes")).contains("version: volumes"));
+        let busy = proffer_wire::status::busy(proffer_types::ErrorReason::Busy, String::new(), 700);
+        assert!(matches!(refused(&busy), (Outcome::Busy(700), _)));
         let mut follows = Status::unavailable("no");
         follows.metadata_mut().insert(LEADER_TRAILER, "a:1".parse().expect("a value"));
         assert!(matches!(refused(&follows), (Outcome::Redirect(leader), _) if leader == "a:1"));

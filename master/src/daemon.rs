@@ -88,6 +88,8 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
     security::services::write_masters(&config.services_dir, &masters);
     watch_disk(config.data_dir.clone(), &handle)?;
 
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    driver.wake_on(runtime.handle().clone());
     let (stop, stopped) = watch::channel(false);
     let replica = {
         let (raft, stop) = (raft.clone(), stop.clone());
@@ -97,7 +99,6 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
             result
         })?
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let incoming = raft.clone();
     runtime.block_on(async {
         let server = Server::new(

@@ -115,6 +115,8 @@ pub struct Replica {
     tags_used: u64,
     outputs: Vec<Output>,
     watches: Vec<Box<dyn Watch>>,
+    /// The states after recent ticks, from the first [`Self::take_ticks`] on.
+    ticks: Option<VecDeque<Registry>>,
 }
 
 impl Replica {
@@ -131,6 +133,7 @@ impl Replica {
             tags_used: 0,
             outputs: Vec::new(),
             watches: Vec::new(),
+            ticks: None,
         }
     }
 
@@ -142,6 +145,11 @@ impl Replica {
     /// The replicated state, as far as this master has applied the log.
     pub fn registry(&self) -> &Registry {
         &self.registry
+    }
+
+    /// The states after the ticks that were applied since the last call, oldest first.
+    pub(crate) fn take_ticks(&mut self) -> VecDeque<Registry> {
+        self.ticks.replace(VecDeque::new()).unwrap_or_default()
     }
 
     /// The broker, if this master leads.
@@ -282,6 +290,12 @@ impl Replica {
                 }
             };
             let changes = self.registry.apply(entry.index, entry.term, &decoded);
+            if let (Command::Tick, Some(ticks)) = (&decoded.command, &mut self.ticks) {
+                if ticks.len() == TICKS_KEPT {
+                    ticks.pop_front();
+                }
+                ticks.push_back(self.registry.clone());
+            }
             let cell = self.registry.cluster().unwrap_or_default().tag();
             audited.extend(audit::line(entry.index, cell, &decoded, &changes));
             audited.extend(audit::privileged(entry.index, &decoded, &changes, &self.registry));
@@ -416,6 +430,8 @@ impl Replica {
     }
 }
 
+/// More ticks accumulate only while a log is replayed. Each keeps the records that have changed since.
+const TICKS_KEPT: usize = 64;
 /// The tag of the first entry of a cluster. The broker's tags start at 1.
 const FOUNDING_TAG: u64 = u64::MAX;
 /// The request in which a new cluster's log gets the highest level.

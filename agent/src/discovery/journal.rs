@@ -85,7 +85,7 @@ impl Table {
     /// The content of a file with the whole table.
     pub(super) fn encode(&self) -> Vec<u8> {
         let records = self.records.values().cloned().collect();
-        let whole = EndpointTable { reset: true, records, removed: Vec::new(), digest: Some(self.digest) };
+        let whole = EndpointTable { reset: true, records, digest: Some(self.digest), ..Default::default() };
         whole.encode_length_delimited_to_vec()
     }
 
@@ -143,7 +143,12 @@ mod tests {
         let mut rewrites = 0;
         for id in 1..=100 {
             let records = vec![EndpointRecord { id, hostname: "n".repeat(10_000), ..Default::default() }];
-            table.apply(EndpointTable { reset: false, records, removed: vec![id / 2], digest: Some(id) });
+            table.apply(EndpointTable {
+                records,
+                removed: vec![id / 2],
+                digest: Some(id),
+                ..Default::default()
+            });
             table.sync(&path).expect("written");
             for change in reader.changes().expect("read") {
                 rewrites += usize::from(change.reset);

@@ -347,6 +347,15 @@ fn not_leader(leader: Option<&str>) -> Status {
 
 #[tonic::async_trait]
 impl AgentService for Service {
+    type StandbyStream = Self::SessionStream;
+
+    async fn standby(
+        &self,
+        _: Request<tonic::Streaming<pb::AgentMessage>>,
+    ) -> Result<Response<Self::StandbyStream>, Status> {
+        Err(Status::unimplemented("as in release 0.4"))
+    }
+
     type SessionStream = Pin<Box<dyn Stream<Item = Result<pb::MasterMessage, Status>> + Send>>;
     type DataStream = ReceiverStream<Result<pb::DataRequest, Status>>;
 

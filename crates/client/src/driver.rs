@@ -56,13 +56,20 @@ pub(crate) enum Delivered {
     End(Ended),
 }
 
-type StreamItem = (DialId, Result<Vec<Heard>, Failure>);
+/// One message of an event stream.
+struct Received {
+    heard: Vec<Heard>,
+    /// Of its SnapshotEnd, if it has one.
+    unchanged: Vec<bool>,
+}
+
+type StreamItem = (DialId, Result<Received, Failure>);
 type CallEnd = (DialId, Ticket, Result<Reply, Failure>);
 
 /// What the loop waits for.
 enum Happening {
     Asked(Option<Command>),
-    Heard(DialId, Result<Vec<Heard>, Failure>),
+    Heard(DialId, Result<Received, Failure>),
     Answered(DialId, Ticket, Result<Reply, Failure>),
     /// Another master leads.
     Elected,
@@ -225,10 +232,17 @@ impl Driver {
         }
     }
 
-    fn on_stream(&mut self, dial: DialId, item: Result<Vec<Heard>, Failure>) {
+    fn on_stream(&mut self, dial: DialId, item: Result<Received, Failure>) {
         let now = self.now();
         match item {
-            Ok(list) => list.into_iter().for_each(|heard| self.core.on_heard(now, dial, heard)),
+            Ok(Received { heard, mut unchanged }) => {
+                for heard in heard {
+                    if matches!(heard, Heard::SnapshotEnd { .. }) {
+                        self.core.on_unchanged(dial, std::mem::take(&mut unchanged));
+                    }
+                    self.core.on_heard(now, dial, heard);
+                }
+            }
             Err(failure) => {
                 // The core hangs up only on streams that are still open, and a handle keeps its ended task's memory.
                 self.dials.remove(&dial);
@@ -244,14 +258,15 @@ impl Driver {
                     tracing::debug!(%master, "subscribing");
                     let (credentials, out) = (self.credentials.clone(), self.streams_in.clone());
                     let (addresses, connections) = (self.addresses.clone(), self.for_events.clone());
-                    let tags = self.tags.clone();
+                    let (tags, checksums) = (self.tags.clone(), self.core.checksums());
                     let reader = tokio::spawn(async move {
                         let stream = async {
                             let credentials = channel::credentials_for(credentials.as_ref())?;
                             let channel = connections.connect(&master, credentials.as_ref()).await;
                             let channel =
                                 channel.map_err(|error| Failure::Transport(channel::reason(&error)))?;
-                            read(dial, &master, channel, &subscribe, &addresses, &tags, &out).await
+                            read(dial, &master, channel, (&subscribe, checksums), &addresses, &tags, &out)
+                                .await
                         };
                         let end = stream
                             .await
@@ -345,7 +360,7 @@ async fn read(
     dial: DialId,
     master: &str,
     channel: Channel,
-    subscribe: &Subscribe,
+    (subscribe, task_checksums): (&Subscribe, Vec<u64>),
     addresses: &Addresses,
     tags: &Tags,
     out: &mpsc::Sender<StreamItem>,
@@ -353,17 +368,26 @@ async fn read(
     let mut client = SchedulerServiceClient::new(channel).max_decoding_message_size(RECEIVE_BYTES_MAX);
     let Subscribe { info, framework, session, origin, suppressed, last_seq, by_name } = subscribe;
     let request = to_proto::subscribe(info, *framework, *session, *origin, suppressed, *last_seq);
+    let request = pb::SubscribeRequest { task_checksums, ..request };
     let opened =
         if *by_name { client.subscribe_by_name(request).await } else { client.subscribe(request).await };
     let mut stream = opened.map_err(|status| failure(&status))?.into_inner();
     while let Some(message) = stream.message().await.map_err(|status| failure(&status))? {
+        let unchanged = message
+            .events
+            .iter()
+            .find_map(|it| match &it.event {
+                Some(pb::event::Event::SnapshotEnd(end)) => Some(end.unchanged.clone()),
+                _ => None,
+            })
+            .unwrap_or_default();
         let told = from_proto::events(message);
         let told =
             told.map_err(|error| Failure::Transport(format!("{master} sent a malformed event: {error}")))?;
         told.iter().for_each(|event| addresses.learn(event));
         told.iter().for_each(|event| tags.learn(event));
         let heard = told.into_iter().filter_map(convert::heard).collect();
-        if out.send((dial, Ok(heard))).await.is_err() {
+        if out.send((dial, Ok(Received { heard, unchanged }))).await.is_err() {
             return Ok(());
         }
     }

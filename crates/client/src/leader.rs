@@ -4,6 +4,8 @@
 //! the next one within a second, so they are watched. The next session then uses the connection of its master's watch,
 //! and a new leader performs no TLS handshakes.
 
+mod standby;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::IpAddr;
@@ -13,8 +15,8 @@ use std::time::Duration;
 
 use proffer_types::Epoch;
 use proffer_wire::admin::v1 as pb;
-use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use proffer_wire::common::v1 as common;
+use proffer_wire::status::Problem;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -24,6 +26,9 @@ use crate::channel::{self, Channel, Habits};
 use crate::core::Failure;
 use crate::credentials::{self, Credentials};
 use crate::in_process::{self, Network};
+#[doc(hidden)]
+pub use standby::Standby;
+use standby::{Reports, Slot};
 
 /// Pauses before a master is watched again: the first, and the longest. Each is random up to its length.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(5));
@@ -84,11 +89,33 @@ impl Connections {
         local: Option<IpAddr>,
         credentials: impl Fn() -> Result<Option<Credentials>, ()> + Send + Sync + 'static,
     ) -> Self {
+        Self::start(masters, habits, local, Box::new(credentials), false)
+    }
+
+    /// As [`watch`](Self::watch), but each watch of a follower is an agent's standby session.
+    pub fn of_agent(
+        masters: &[String],
+        habits: Habits,
+        local: Option<IpAddr>,
+        credentials: impl Fn() -> Result<Option<Credentials>, ()> + Send + Sync + 'static,
+    ) -> Self {
+        Self::start(masters, habits, local, Box::new(credentials), true)
+    }
+
+    fn start(
+        masters: &[String],
+        habits: Habits,
+        local: Option<IpAddr>,
+        credentials: Box<Source>,
+        is_agent: bool,
+    ) -> Self {
         let (told, leader) = watch::channel(None);
         let pool = Arc::new(Pool {
             habits,
             local,
-            credentials: Box::new(credentials),
+            credentials,
+            is_agent,
+            calls: watch::Sender::new(()),
             network: in_process::find(masters.first().map_or("", String::as_str)),
             open: Mutex::default(),
             told,
@@ -155,9 +182,13 @@ struct Pool {
     news: watch::Sender<()>,
     /// The time over which the masters want all their clients to spread reconnects.
     spread_ms: AtomicU64,
+    is_agent: bool,
+    /// Changes when a standby session is called or ends.
+    calls: watch::Sender<()>,
 }
 
 struct Connection {
+    standby: Mutex<Slot>,
     channel: Channel,
     credentials: Option<Credentials>,
 }
@@ -191,7 +222,8 @@ impl Pool {
 
     /// Of two connections that were opened at the same time, the first is kept.
     fn keep(&self, master: &str, credentials: Option<&Credentials>, channel: Channel) -> Arc<Connection> {
-        let new = Arc::new(Connection { channel, credentials: credentials.cloned() });
+        let new =
+            Arc::new(Connection { channel, credentials: credentials.cloned(), standby: Mutex::default() });
         let mut open = self.open();
         let kept = open.entry(master.to_owned()).or_insert_with(|| new.clone());
         if !kept.has(credentials) {
@@ -280,13 +312,16 @@ impl Pool {
         let is_kept = |open: &Arc<Connection>| Arc::ptr_eq(open, &connection);
         let forget = || self.open().retain(|_, open| !is_kept(open));
         let first = async {
-            let mut client = AdminServiceClient::new(connection.channel.clone());
-            let mut stream = client.watch_leader(pb::WatchLeaderRequest {}).await.ok()?.into_inner();
-            Some((stream.message().await.ok()??, stream))
+            let mut stream = Reports::open(self, &connection).await?;
+            Ok::<_, tonic::Status>(stream.next().await.map(|message| (message, stream)))
         };
         let (mut message, mut stream) = match timeout(FIRST_ANSWER, Box::pin(first)).await {
-            Ok(Some(first)) => first,
-            Ok(None) => {
+            Ok(Ok(Some(first))) => first,
+            // The master has not applied this agent's join yet.
+            Ok(Err(status)) if matches!(Problem::from_status(&status), Problem::NotLeader { .. }) => {
+                return Watched::Failed;
+            }
+            Ok(_) => {
                 forget();
                 return Watched::Failed;
             }
@@ -300,8 +335,8 @@ impl Pool {
                 return Watched::Leads;
             }
             message = loop {
-                match timeout(CHECK_EVERY, stream.message()).await {
-                    Ok(Ok(Some(message))) => break message,
+                match timeout(CHECK_EVERY, stream.next()).await {
+                    Ok(Some(message)) => break message,
                     Ok(_) => {
                         forget();
                         return Watched::Followed;

@@ -140,6 +140,8 @@ pub enum Call {
     ChangeMasters { call: AdminId, change: MasterChange },
     /// The leader noticed that a master has moved or left.
     MasterNews(MasterNews),
+    /// Commits an entry that changes only the time, as a position that all masters know.
+    Tick,
     /// An operator decides whether an agent takes tasks.
     OrderService { call: AdminId, agent: AgentId, order: ServiceOrder },
     /// Somebody changes who may come in, or joins.
@@ -235,6 +237,7 @@ impl Call {
             | Self::AdminTeardown { .. }
             | Self::ChangeMasters { .. }
             | Self::MasterNews(_)
+            | Self::Tick
             | Self::OrderService { .. }
             | Self::ChangeAccess { .. }
             | Self::Claim { .. }

@@ -11,6 +11,7 @@ mod generated {
 
 pub use generated::proffer::*;
 
+pub mod checksums;
 #[cfg(feature = "rpc")]
 mod codec;
 mod content;

@@ -31,6 +31,7 @@ impl Ask {
             | Self::Masters { .. }
             | Self::View { .. }
             | Self::State { .. }
+            | Self::Progress { .. }
             | Self::Verdicts { .. }
             | Self::Wanting { .. }
             | Self::Open { .. } => true,

@@ -9,6 +9,7 @@ mod masters;
 mod outbox;
 mod run;
 mod simulated;
+mod wakes;
 
 pub use data::{DataLink, DataOrder, PendingData, Target};
 pub(crate) use data::{find_target, needed};
@@ -55,6 +56,15 @@ pub struct State {
     pub epoch: Epoch,
 }
 
+/// What a leader or a follower has applied.
+pub(crate) struct Progress {
+    /// The states after the ticks since the last such read.
+    pub(crate) ticks: std::collections::VecDeque<Registry>,
+    pub(crate) registry: Registry,
+    /// `None` on a follower.
+    pub(crate) epoch: Option<Epoch>,
+}
+
 /// A request to the driver.
 #[allow(clippy::large_enum_variant, reason = "most are the large one, and each is moved twice")]
 pub(crate) enum Ask {
@@ -77,6 +87,8 @@ pub(crate) enum Ask {
     Wanting { reply: oneshot::Sender<Result<Vec<Wanting>, Refused>> },
     /// Read the registry of this master, whether it leads or not.
     Registry { reply: oneshot::Sender<Registry> },
+    /// Read the [`Progress`].
+    Progress { reply: oneshot::Sender<Progress> },
     /// Read the numbers that only the driver has, whether this master leads or not.
     Figures { reply: oneshot::Sender<Figures> },
     /// Open a data connection to an agent.
@@ -230,6 +242,13 @@ impl Handle {
         let (reply, answer) = oneshot::channel();
         self.ask(Ask::Registry { reply }).await.ok()?;
         Some(Seen::new(answer.await.ok()?, sight))
+    }
+
+    /// For one reader only. `None` when the master stops.
+    pub(crate) async fn progress(&self) -> Option<Progress> {
+        let (reply, answer) = oneshot::channel();
+        self.ask(Ask::Progress { reply }).await.ok()?;
+        answer.await.ok()
     }
 
     /// The numbers of this master, also on a follower. `None` when the master stops.

@@ -10,6 +10,7 @@ use proffer_types::event::{AgentOrder, FrameworkEvent, StreamEnd};
 use proffer_types::{FrameworkId, SessionId};
 use tokio::sync::{Notify, mpsc};
 
+use super::wakes::Wakes;
 use super::{Notice, State};
 
 /// Items that a stream may be behind while its reader takes nothing. An event is some hundred bytes, a launch at most
@@ -64,11 +65,28 @@ impl<T> Outbox<T> {
         Self { queue: Mutex::new(queue), readable: Notify::new() }
     }
 
-    /// Puts an item in; a reader that is too far behind loses everything and its stream.
+    /// Queues an item. A reader that is too far behind loses everything and its stream.
     pub(crate) fn push(&self, item: T) {
+        self.enqueue(item);
+        self.readable.notify_one();
+    }
+
+    /// As [`Self::push`], but the reader is woken with all others.
+    pub(super) fn push_deferred(self: &Arc<Self>, item: T, wakes: &mut Wakes)
+    where
+        T: Send + 'static,
+    {
+        if self.enqueue(item) {
+            let outbox = self.clone();
+            wakes.defer(move || outbox.readable.notify_one());
+        }
+    }
+
+    /// Returns whether the queue was empty. Otherwise the reader is woken for an earlier item.
+    fn enqueue(&self, item: T) -> bool {
         let mut queue = self.lock();
+        let behind = queue.items.len();
         if queue.end.is_none() {
-            let behind = queue.items.len();
             if behind == 0 {
                 queue.taken_at = Instant::now();
             }
@@ -80,8 +98,7 @@ impl<T> Outbox<T> {
                 queue.items.push_back(item);
             }
         }
-        drop(queue);
-        self.readable.notify_one();
+        behind == 0
     }
 
     /// Puts an item in that may be lost, and tells whether it did: only if few wait.

@@ -22,8 +22,11 @@ use super::figures::Waits;
 use super::handover::{Handover, Signals};
 use super::masters::{self, Action, Wish};
 use super::outbox::Outbox;
-use super::simulated::Simulated;
-use super::{Ask, DataLink, DataOrder, FrameworkItem, Handle, Inbox, Notice, PendingData, View, channel};
+use super::simulated::{Proposals, Simulated};
+use super::wakes::Wakes;
+use super::{
+    Ask, DataLink, DataOrder, FrameworkItem, Handle, Inbox, Notice, PendingData, Progress, View, channel,
+};
 use crate::audit::Audit;
 use crate::events::Feed;
 use crate::meter::Meter;
@@ -108,6 +111,9 @@ pub struct Driver {
     /// Proposals whose outcome is not known, by tag, and when they were made.
     pub(super) proposed: BTreeMap<u64, Instant>,
     pub(super) waits: Waits,
+    /// The proposals of this turn.
+    unsent: Vec<Proposals>,
+    wakes: Wakes,
     pub(super) handover: Handover,
     pub(super) signals: Arc<Signals>,
     epoch: Epoch,
@@ -152,6 +158,8 @@ impl Driver {
             meter: handle.meter().clone(),
             proposed: BTreeMap::new(),
             waits: Waits::default(),
+            unsent: Vec::new(),
+            wakes: Wakes::default(),
             handover: Handover::default(),
             signals: handle.signals().clone(),
             epoch: Epoch::default(),
@@ -167,6 +175,11 @@ impl Driver {
     /// Writes down what people and programs do.
     pub fn audit_to(&mut self, audit: Audit) {
         self.audit = Some(audit);
+    }
+
+    /// Names the runtime that serves the connections.
+    pub(crate) fn wake_on(&mut self, runtime: tokio::runtime::Handle) {
+        self.wakes.runtime = Some(runtime);
     }
 
     /// Runs until [`Handle::stop`].
@@ -225,6 +238,10 @@ impl Driver {
         }
         self.tickets.retain(|_, ticket| ticket.expires > now && !ticket.data.chunks.is_closed());
         self.end_reads(now);
+        for Proposals { term, entries } in std::mem::take(&mut self.unsent) {
+            self.propose(term, entries);
+        }
+        self.wakes.flush();
     }
 
     /// Handles a request after all notices that were sent before it. A Subscribe must find its stream registered, and a
@@ -453,7 +470,11 @@ impl Driver {
                     self.answer_early();
                 }
             }
-            Ask::State { reply } => drop(reply.send(self.state().ok_or_else(|| self.not_leader()))),
+            Ask::State { reply } => self.wakes.reply(reply, self.state().ok_or_else(|| self.not_leader())),
+            Ask::Progress { reply } => {
+                let (ticks, epoch) = (self.replica.take_ticks(), self.replica.broker().map(|_| self.epoch));
+                self.wakes.reply(reply, Progress { ticks, registry: self.replica.registry().clone(), epoch });
+            }
             Ask::Verdicts { framework, after, most, reply } => {
                 let _ = reply.send(self.verdicts(framework, after, most).ok_or_else(|| self.not_leader()));
             }
@@ -551,8 +572,6 @@ impl Driver {
 
     /// Performs the replica's actions.
     pub(super) fn perform(&mut self) {
-        let mut proposals: Vec<(u64, bytes::Bytes)> = Vec::new();
-        let mut term = 0;
         let outputs = self.replica.take_outputs();
         if !outputs.is_empty() {
             self.glance = None;
@@ -560,10 +579,10 @@ impl Driver {
         }
         for output in outputs {
             match output {
-                Output::Propose { term: of, tag, data } => {
-                    term = of;
-                    proposals.push((tag, data));
-                }
+                Output::Propose { term, tag, data } => match self.unsent.last_mut() {
+                    Some(last) if last.term == term => last.entries.push((tag, data)),
+                    _ => self.unsent.push(Proposals { term, entries: vec![(tag, data)] }),
+                },
                 Output::Effect(effect) => self.effect(effect),
                 Output::Told { applied, events } => {
                     self.feed.push(applied, self.replica.registry().cluster(), events);
@@ -602,9 +621,6 @@ impl Driver {
                 Output::Fatal { message } => self.fault = Some(message),
             }
         }
-        if !proposals.is_empty() {
-            self.propose(term, proposals);
-        }
     }
 
     /// Tells the port who may come in.
@@ -621,7 +637,7 @@ impl Driver {
             Effect::Propose { .. } => unreachable!("the replica turns proposals into entries"),
             Effect::Answer { reply, result } => {
                 if let Some(waiting) = self.replies.remove(&reply) {
-                    let _ = waiting.send(result.map_err(|refused| self.with_leader(refused)));
+                    self.wakes.reply(waiting, result.map_err(|refused| self.with_leader(refused)));
                 }
             }
             Effect::ToFramework { connection, event } => {
@@ -645,13 +661,13 @@ impl Driver {
                             // Delivered at most once, so it may be dropped if the framework reads too slowly.
                             let _ = outbox.push_if_room(item);
                         }
-                        item => outbox.push(item),
+                        item => outbox.push_deferred(item, &mut self.wakes),
                     }
                 }
             }
             Effect::ToAgent { connection, order } => {
                 if let Some(outbox) = self.agents.get(&connection) {
-                    outbox.push(order);
+                    outbox.push_deferred(order, &mut self.wakes);
                 }
             }
             Effect::Deliver { reply, connection, order } => {

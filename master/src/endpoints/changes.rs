@@ -28,11 +28,6 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    /// Drops the clone of the registry, which would keep every record that changes from now on.
-    pub(super) fn release(&mut self) {
-        self.before = None;
-    }
-
     /// The records that may differ from those at the last call.
     pub(super) fn advance(&mut self, registry: &Registry) -> Changes {
         let owners = registry.name_owners().filter(|owner| discovery::is_domain(&owner.info.name));
@@ -138,6 +133,7 @@ mod tests {
     use prost::Message;
 
     use super::super::table::Table;
+    use super::super::table::tests::received;
     use super::*;
 
     #[derive(Default)]
@@ -224,7 +220,7 @@ mod tests {
             let mut whole = Table::default();
             whole.apply(Tracker::default().advance(&self.registry));
             assert_eq!(self.table.digest(), whole.digest());
-            (derived, self.table.since(digest).iter().map(|part| part.encoded_len()).sum())
+            (derived, received(&mut self.table, digest, false).iter().map(|part| part.encoded_len()).sum())
         }
     }
 
@@ -245,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_agents_frameworks_and_leaders_reach_the_table() {
+    fn changes_of_agents_and_frameworks_reach_the_table() {
         let (mut lab, [first, second]) = Lab::new();
         assert_eq!(lab.publish(), (0, 0), "agents are listed only beside tasks");
         let launch = lab.run(first);
@@ -257,7 +253,6 @@ mod tests {
         lab.apply(Command::MarkUnreachable { agent: second, attachment });
         assert_ne!(lab.publish().1, 0);
         lab.run(first);
-        lab.tracker.release();
         lab.report(launch, 2, TaskState::Finished);
         assert_ne!(lab.publish().1, 0);
         lab.apply(Command::Teardown { call: lab.call() });

@@ -14,6 +14,7 @@ use proffer_wire::to_proto;
 
 use crate::seen::Seen;
 pub(crate) use publish::{Publisher, Subscription};
+pub(crate) use table::Position;
 
 /// The visible tasks with ports that are not terminal, by launch id and after `after`. `dns` is one of their names, or empty.
 pub(crate) fn tasks_after<'a>(

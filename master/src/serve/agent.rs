@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::FutureExt;
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{AgentOrder, AgentReport, Refused, StreamEnd};
 use proffer_types::record::{Status as TaskStatus, Task};
@@ -11,27 +13,31 @@ use proffer_types::{AgentId, CallerKind, Epoch, ErrorReason, LaunchId, Sight};
 use proffer_wire::agent::v1 as pb;
 use proffer_wire::agent::v1::agent_service_server::AgentService;
 use proffer_wire::{from_proto, status, to_proto};
-use tokio::sync::{mpsc, oneshot};
-use tokio::time::timeout;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::agent_keys::{KeyNews, News};
 use super::body::Budget;
 use super::listing::Listing;
-use super::pack::{Gone, ITEMS_MAX, Messages, Outlet, Packer};
+use super::pack::{Gone, ITEMS_MAX, Outlet, Packer};
 use super::relay::carry;
-use super::{connection, leader, sealed};
+use super::{Connection, connection, frames, leader, sealed, standby};
 use crate::audit::Audit;
 use crate::driver::{AgentStream, Handle};
-use crate::endpoints::{Publisher, Subscription};
-use crate::security::Keeper;
+use crate::endpoints::{Position, Publisher, Subscription};
+use crate::security::{Keeper, Proof};
 
 /// How long a new session or data connection may take to say who it is.
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a session may take to open: the agent's listing, and a commit on a slow disk.
 const OPENING_TIMEOUT: Duration = Duration::from_secs(60);
-/// Sessions that may be opening at once: each costs about 130 µs of a core, so this is a quarter of a second.
+/// Sessions that open at once. They are all that a framework's call can find ahead of it in a queue: some milliseconds of work.
+const TURNS: usize = 128;
+/// A silent agent or a slow disk keeps a turn no longer than this.
+const TURN: Duration = Duration::from_millis(250);
+/// New streams that may be opening or waiting for their turn. The last gets it before its agent gives up.
 const OPENINGS_MAX: usize = 2_000;
 /// When an agent that was refused for that may come again (milliseconds).
 const RETRY_MS: u64 = 1_000;
@@ -44,6 +50,8 @@ pub(crate) struct Agents {
     keys: KeyNews,
     endpoints: Publisher,
     openings: Arc<AtomicUsize>,
+    /// For new streams and for standby sessions. Only the latter can wait for long.
+    turns: [Arc<Semaphore>; 2],
     /// What is held of listings that are not complete.
     listings: Budget,
     audit: Option<Audit>,
@@ -52,13 +60,69 @@ pub(crate) struct Agents {
 impl Agents {
     pub(super) fn new(handle: Handle, keeper: Keeper, keys: KeyNews, audit: Option<Audit>) -> Self {
         let endpoints = Publisher::start(handle.clone());
-        Self { handle, keeper, keys, endpoints, openings: Arc::default(), listings: Budget::new(), audit }
+        let turns = [(); 2].map(|()| Arc::new(Semaphore::new(TURNS)));
+        Self {
+            handle,
+            keeper,
+            keys,
+            endpoints,
+            openings: Arc::default(),
+            turns,
+            listings: Budget::new(),
+            audit,
+        }
+    }
+
+    /// Only a leader has sessions, and a session belongs to one leadership.
+    async fn register(&self) -> Result<(Epoch, ConnectionId, AgentStream), Status> {
+        let epoch = self.handle.state().await.map_err(|refused| status::refused(&refused))?.epoch;
+        let (id, stream) = self.handle.open_agent();
+        Ok((epoch, id, stream))
+    }
+
+    /// Runs both halves of a session.
+    fn start(
+        self,
+        client: &Connection,
+        (epoch, id, stream): (Epoch, ConnectionId, AgentStream),
+        (inbound, outlet): (Streaming<pb::AgentMessage>, Outlet<Bytes>),
+        opening: Option<Opening>,
+        turn: OwnedSemaphorePermit,
+    ) {
+        let ((failed, failure), (greet, greeting)) = (oneshot::channel(), oneshot::channel());
+        let listener = Listener {
+            handle: self.handle.clone(),
+            sight: client.sight(),
+            connection: id,
+            epoch,
+            agent: None,
+            greeted: false,
+            greet: Some(greet),
+            listing: Listing::new(self.listings.for_connection()),
+            inbound,
+        };
+        tokio::spawn(Box::new(listener).run(failed));
+        let teller = Teller {
+            handle: self.handle,
+            keeper: self.keeper,
+            epoch,
+            stream,
+            outlet,
+            failure,
+            greeting,
+            keys: self.keys.listen(client.proof()),
+            endpoints: self.endpoints.subscribe(),
+            is_encrypted: !matches!(client.proof(), Proof::Plain),
+            is_compact: false,
+        };
+        tokio::spawn(Box::new(teller).run(opening, turn));
     }
 }
 
 #[tonic::async_trait]
 impl AgentService for Agents {
-    type SessionStream = Messages<pb::MasterMessage>;
+    type SessionStream = tokio_stream::Empty<Result<pb::MasterMessage, Status>>;
+    type StandbyStream = Self::SessionStream;
     type DataStream = ReceiverStream<Result<pb::DataRequest, Status>>;
 
     async fn get_secrets(
@@ -104,29 +168,34 @@ impl AgentService for Agents {
         })?;
         let client = connection(&request)?;
         self.handle.signals().agent_request();
-        // Only a leader has sessions, and a session belongs to one leadership.
-        let epoch = self.handle.state().await.map_err(|refused| status::refused(&refused))?.epoch;
-        let (id, stream) = self.handle.open_agent();
+        let (agents, registered) = (self.clone(), self.register().await?);
         let (outlet, messages) = Outlet::new(client.hang_up());
-        let (failed, failure) = oneshot::channel();
-        let (subscribe, endpoints) = self.endpoints.subscribe(epoch);
-        let listener = Listener {
-            handle: self.handle.clone(),
-            sight: client.sight(),
-            connection: id,
-            epoch,
-            agent: None,
-            greeted: false,
-            subscribe: Some(subscribe),
-            listing: Listing::new(self.listings.for_connection()),
-            inbound: request.into_inner(),
-        };
-        tokio::spawn(Box::new(listener).run(failed));
-        let keys = self.keys.listen(client.proof());
-        let (handle, keeper) = (self.handle.clone(), self.keeper.clone());
-        let teller = Teller { handle, keeper, epoch, stream, outlet, failure, keys, endpoints };
-        tokio::spawn(Box::new(teller).run(opening));
-        Ok(Response::new(messages))
+        tokio::spawn(async move {
+            if let Ok(turn) = agents.turns[0].clone().acquire_owned().await {
+                agents.start(&client, registered, (request.into_inner(), outlet), Some(opening), turn);
+            }
+        });
+        Ok(frames::respond(messages))
+    }
+
+    async fn standby(
+        &self,
+        request: Request<Streaming<pb::AgentMessage>>,
+    ) -> Result<Response<Self::StandbyStream>, Status> {
+        let (agents, client, inbound) = (self.clone(), connection(&request)?, request.into_inner());
+        let (outlet, messages) = Outlet::new(client.hang_up());
+        tokio::spawn(async move {
+            let turn = tokio::select! {
+                turn = standby::until_resumed(agents.handle.leader(), &outlet, &agents.turns[1]) => turn,
+                () = outlet.closed() => None,
+            };
+            let Some(turn) = turn else { return };
+            match Box::pin(agents.register()).await {
+                Ok(registered) => agents.start(&client, registered, (inbound, outlet), None, turn),
+                Err(status) => Box::pin(outlet.end(None, status)).await,
+            }
+        });
+        Ok(frames::respond(messages))
     }
 
     async fn data(
@@ -170,6 +239,12 @@ impl Drop for Opening {
     }
 }
 
+/// What a Hello says about the stream itself.
+struct Greeting {
+    endpoints_digest: Option<u64>,
+    compact: bool,
+}
+
 /// Hears what an agent says.
 struct Listener {
     handle: Handle,
@@ -179,8 +254,8 @@ struct Listener {
     /// Who it said it is, once it has an id.
     agent: Option<AgentId>,
     greeted: bool,
-    /// Starts the feed of endpoints, until the first message has come.
-    subscribe: Option<oneshot::Sender<u64>>,
+    /// Until the first message has come.
+    greet: Option<oneshot::Sender<Greeting>>,
     /// What it has begun to list.
     listing: Listing,
     inbound: Streaming<pb::AgentMessage>,
@@ -224,12 +299,11 @@ impl Listener {
                 peers.extend(pong.lost_agent_ids.drain(..).map(AgentId));
             }
         }
-        if let Some(subscribe) = self.subscribe.take()
+        if let Some(greet) = self.greet.take()
             && let Some(pb::AgentItem { item: Some(pb::agent_item::Item::Hello(hello)) }) =
                 message.items.first()
-            && let Some(digest) = hello.endpoints_digest
         {
-            let _ = subscribe.send(digest);
+            let _ = greet.send(Greeting { endpoints_digest: hello.endpoints_digest, compact: hello.compact });
         }
         let message = from_proto::agent_message(message).map_err(|error| status::malformed(&error))?;
         let opens = matches!(message.reports.first(), Some(AgentReport::Hello(_)));
@@ -309,7 +383,10 @@ struct Teller {
     keeper: Keeper,
     epoch: Epoch,
     stream: AgentStream,
-    outlet: Outlet<pb::MasterMessage>,
+    outlet: Outlet<Bytes>,
+    greeting: oneshot::Receiver<Greeting>,
+    is_encrypted: bool,
+    is_compact: bool,
     /// What the listener met with.
     failure: oneshot::Receiver<Box<Status>>,
     /// What it is to be told of keys.
@@ -320,27 +397,29 @@ struct Teller {
 /// What there is to tell.
 enum Turn {
     Orders(Result<Vec<AgentOrder>, StreamEnd>),
-    /// About keys or endpoints, which are not orders.
-    Item(Box<pb::MasterItem>),
+    Frame(Bytes),
 }
 
 impl Teller {
     /// Kept small like [`Listener::run`].
-    async fn run(mut self: Box<Self>, opening: Opening) {
-        let mut opening = Some(opening);
-        let mut welcomed = false;
-        let late = tokio::time::sleep(OPENING_TIMEOUT);
+    async fn run(mut self: Box<Self>, mut opening: Option<Opening>, permit: OwnedSemaphorePermit) {
+        let (mut permit, mut answered, mut welcomed) = (Some(permit), false, false);
+        let late = tokio::time::sleep(TURN);
         tokio::pin!(late);
         let status = loop {
             let turn = tokio::select! {
                 orders = self.stream.next(ITEMS_MAX) => Turn::Orders(orders),
-                () = late.as_mut(), if opening.is_some() => {
+                () = late.as_mut(), if !answered => {
+                    if permit.take().is_some() {
+                        late.as_mut().reset(Instant::now() + OPENING_TIMEOUT);
+                        continue;
+                    }
                     let text = format!("the session did not open within {} s", OPENING_TIMEOUT.as_secs());
                     break status::deadline(text);
                 }
                 // Only what has been welcomed belongs to this cluster.
-                item = self.keys.next(), if opening.is_none() => Turn::Item(item),
-                Some(item) = self.endpoints.next(), if welcomed => Turn::Item(Box::new(item)),
+                item = self.keys.next(), if answered => Turn::Frame(self.frame(vec![*item])),
+                Some(frame) = self.endpoints.next(), if welcomed => Turn::Frame(frame),
                 () = self.outlet.closed() => return,
                 failure = &mut self.failure => {
                     // The agent has ended its half, or the listener has reason to end the session.
@@ -351,8 +430,8 @@ impl Teller {
                 }
             };
             match turn {
-                Turn::Item(item) => {
-                    if Box::pin(self.send(vec![*item])).await.is_err() {
+                Turn::Frame(frame) => {
+                    if Box::pin(self.send(frame)).await.is_err() {
                         return;
                     }
                 }
@@ -360,14 +439,20 @@ impl Teller {
                     if let Err(status) = Box::pin(sealed::open_launches(&self.keeper, &mut orders)).await {
                         break status;
                     }
-                    welcomed |= orders.iter().any(|order| matches!(order, AgentOrder::Welcome { .. }));
-                    if orders
-                        .iter()
-                        .any(|order| matches!(order, AgentOrder::Welcome { .. } | AgentOrder::Refused(_)))
-                    {
-                        opening = None;
+                    if let Ok(Greeting { endpoints_digest, compact }) = self.greeting.try_recv() {
+                        self.is_compact = compact;
+                        self.endpoints.position =
+                            endpoints_digest.map(|digest| Position { epoch: self.epoch, digest, compact });
                     }
-                    if Box::pin(self.tell(orders)).await.is_err() {
+                    let welcomes = orders.iter().any(|order| matches!(order, AgentOrder::Welcome { .. }));
+                    welcomed |= welcomes;
+                    if welcomes || orders.iter().any(|order| matches!(order, AgentOrder::Refused(_))) {
+                        (opening, permit, answered) = (None, None, true);
+                    }
+                    // The CAs would otherwise take a write of their own.
+                    let keys =
+                        (welcomes && self.is_encrypted).then(|| self.keys.next().now_or_never()).flatten();
+                    if Box::pin(self.tell(orders, keys)).await.is_err() {
                         return;
                     }
                 }
@@ -378,23 +463,35 @@ impl Teller {
                 Turn::Orders(Err(end)) => break status::stream_end(end, None),
             }
         };
-        drop(opening);
+        drop((opening, permit));
         Box::pin(self.outlet.end(None, status)).await;
     }
 
-    async fn tell(&mut self, orders: Vec<AgentOrder>) -> Result<(), Gone> {
-        let mut packer = Packer::new();
+    async fn tell(&mut self, orders: Vec<AgentOrder>, keys: Option<Box<pb::MasterItem>>) -> Result<(), Gone> {
+        let (mut packer, mut previous) = (Packer::new(), None);
         for order in &orders {
+            let repeated = previous
+                .replace(order)
+                .filter(|_| self.is_compact)
+                .and_then(|it| to_proto::repeated_launch(it, order));
             // The launches of a group go in one message.
-            if let Some(full) = packer.push_together(to_proto::agent_order(order)) {
-                self.send(full).await?;
+            if !repeated.is_some_and(|it| packer.append(it))
+                && let Some(full) = packer.push_together(to_proto::agent_order(order))
+            {
+                self.send(self.frame(full)).await?;
             }
         }
-        self.send(packer.take()).await
+        let mut rest = packer.take();
+        rest.extend(keys.map(|item| *item));
+        self.send(self.frame(rest)).await
     }
 
-    async fn send(&mut self, items: Vec<pb::MasterItem>) -> Result<(), Gone> {
+    fn frame(&self, items: Vec<pb::MasterItem>) -> Bytes {
+        frames::frame(&to_proto::master_message(self.epoch, items))
+    }
+
+    async fn send(&mut self, frame: Bytes) -> Result<(), Gone> {
         let stream = &self.stream;
-        self.outlet.send(to_proto::master_message(self.epoch, items), || stream.ended().is_some()).await
+        self.outlet.send(frame, || stream.ended().is_some()).await
     }
 }

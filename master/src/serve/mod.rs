@@ -8,6 +8,7 @@ mod agent;
 mod agent_keys;
 mod backups;
 mod body;
+pub(crate) mod frames;
 mod gate;
 mod images;
 mod listing;
@@ -23,6 +24,7 @@ mod rpc_tests;
 mod scaling;
 mod scheduler;
 mod sealed;
+mod standby;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -40,6 +42,7 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
+use futures_util::TryFutureExt;
 use http::{HeaderMap, Request, header};
 use hyper::body::Incoming;
 use proffer_types::access::Permission;
@@ -421,7 +424,7 @@ impl Server {
         let budget = connection.budget.clone();
         let mut request = request.map(|body| Body::new(Limited::new(body, rpc, budget)));
         request.extensions_mut().insert(connection);
-        let answer = self.routes.clone().oneshot(request);
+        let answer = self.routes.clone().oneshot(request).map_ok(frames::install);
         let Some(patience) = deadline else { return answer.await.map_err(|never| match never {}) };
         let deadline = Instant::now() + patience;
         match tokio::time::timeout_at(deadline, answer).await {

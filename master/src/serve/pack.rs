@@ -59,6 +59,10 @@ impl<T> Outlet<T> {
     /// Sends a message once there is room. If `is_cut` says that the stream is over, it has
     /// [`GRACE`] to begin reading again; then its whole connection ends, because nothing less reaches it.
     pub(crate) async fn send(&self, message: T, is_cut: impl Fn() -> bool) -> Result<(), Gone> {
+        if let Ok(room) = self.to_client.try_reserve() {
+            room.send(Box::new(Ok(message)));
+            return Ok(());
+        }
         let mut cut_at = None;
         let mut look = Instant::now() + self.grace / LOOKS;
         loop {
@@ -108,17 +112,34 @@ impl<I: Message> Packer<I> {
 
     /// Puts an item in; returns the items before it if it would not fit beside them.
     pub(crate) fn push(&mut self, item: I) -> Option<Vec<I>> {
-        self.push_together([item])
+        let bytes = item.encoded_len();
+        let full = self.make_room(bytes);
+        self.items.push(item);
+        full
+    }
+
+    fn make_room(&mut self, bytes: usize) -> Option<Vec<I>> {
+        let full = (!self.items.is_empty() && self.bytes + bytes > MESSAGE_BYTES).then(|| self.take());
+        self.bytes += bytes;
+        full
     }
 
     /// Puts items in that must come in one message; returns the items before them if they would not fit beside those.
     pub(crate) fn push_together(&mut self, items: impl IntoIterator<Item = I>) -> Option<Vec<I>> {
         let items: Vec<I> = items.into_iter().collect();
-        let bytes: usize = items.iter().map(Message::encoded_len).sum();
-        let full = (!self.items.is_empty() && self.bytes + bytes > MESSAGE_BYTES).then(|| self.take());
+        let full = self.make_room(items.iter().map(Message::encoded_len).sum());
         self.items.extend(items);
-        self.bytes += bytes;
         full
+    }
+
+    /// Adds an item that depends on the last one. Returns whether it fits into the same message.
+    pub(crate) fn append(&mut self, item: I) -> bool {
+        let bytes = self.bytes + item.encoded_len();
+        if bytes <= MESSAGE_BYTES {
+            self.items.push(item);
+            self.bytes = bytes;
+        }
+        bytes <= MESSAGE_BYTES
     }
 
     /// What was gathered; may be nothing.

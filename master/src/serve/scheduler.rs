@@ -4,17 +4,16 @@ use std::time::Duration;
 
 use proffer_types::call::{Call, ConnectionId};
 use proffer_types::event::{FrameworkEvent, Reply, StreamEnd, Update};
-use proffer_types::{AgentInfo, FrameworkId, LaunchId, Offer, SessionId};
+use proffer_types::{FrameworkId, LaunchId, Offer, SessionId};
 use proffer_wire::malformed::Malformed;
 use proffer_wire::messages::Subscribed;
 use proffer_wire::scheduler::v1 as pb;
 use proffer_wire::scheduler::v1::scheduler_service_server::SchedulerService;
-use proffer_wire::{from_proto, status, to_proto};
-use prost::Message;
+use proffer_wire::{checksums, from_proto, status, to_proto};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::pack::{Gone, ITEMS_MAX, MESSAGE_BYTES, Messages, Outlet, Packer};
+use super::pack::{Gone, ITEMS_MAX, Messages, Outlet, Packer};
 use super::{connection, leader, sealed, store};
 use crate::driver::{FrameworkItem, FrameworkStream, Handle, State};
 use crate::security::Keeper;
@@ -38,10 +37,12 @@ impl Scheduler {
     /// Subscribes, and opens the event stream.
     async fn open(
         &self,
-        request: Request<pb::SubscribeRequest>,
+        mut request: Request<pb::SubscribeRequest>,
         parse: fn(pb::SubscribeRequest, ConnectionId) -> Result<Call, Malformed>,
     ) -> Result<Response<Messages<pb::Events>>, Status> {
         let client = connection(&request)?;
+        let mut known = std::mem::take(&mut request.get_mut().task_checksums);
+        known.truncate(checksums::BUCKETS_MAX);
         let (id, stream) = self.handle.open_framework();
         self.ask(request, |request| parse(request, id)).await?;
         let (outlet, events) = Outlet::new(client.hang_up());
@@ -52,6 +53,7 @@ impl Scheduler {
             outlet,
             packer: Packer::new(),
             hosts: None,
+            known,
         };
         tokio::spawn(teller.run());
         Ok(Response::new(events))
@@ -282,6 +284,8 @@ struct Teller {
     stream: FrameworkStream,
     outlet: Outlet<pb::Events>,
     packer: Packer<pb::Event>,
+    /// The checksums of the tasks that the framework knows, until the snapshot is sent.
+    known: Vec<u64>,
     /// The state from which the host names and attributes for offers are taken, and when it was read.
     hosts: Option<(Box<State>, Instant)>,
 }
@@ -370,7 +374,15 @@ impl Teller {
         };
         self.push(to_proto::subscribed(&subscribed)).await?;
         self.flush().await?;
-        let launches = launches_of(&state, framework);
+        let known = std::mem::take(&mut self.known);
+        let (mut sums, mut launches, mut pending) = (vec![0; known.len()], Vec::new(), Vec::new());
+        for task in state.registry.tasks_of_framework(framework) {
+            checksums::add(&mut sums, task.launch_id, task.status.position(), task.status.state);
+            launches.push(task.launch_id);
+            pending.extend((!task.pending.is_empty()).then_some(task.launch_id));
+        }
+        let unchanged = Vec::from_iter(sums.iter().zip(&known).map(|(own, theirs)| own == theirs));
+        launches.retain(|it| checksums::bucket(*it, unchanged.len()).is_none_or(|at| !unchanged[at]));
         let mut tasks: Packer<to_proto::SnapshotTask> = Packer::new();
         for launch in &launches {
             let Some(task) = state.registry.task(*launch) else { continue };
@@ -382,8 +394,8 @@ impl Teller {
         if !rest.is_empty() {
             self.push(to_proto::snapshot(rest)).await?;
         }
-        self.push(to_proto::snapshot_end(state.registry.applied())).await?;
-        for launch in &launches {
+        self.push(to_proto::snapshot_end(state.registry.applied(), unchanged)).await?;
+        for launch in &pending {
             let Some(task) = state.registry.task(*launch) else { continue };
             for status in &task.pending {
                 let update = Update {
@@ -428,22 +440,14 @@ impl Teller {
         }
         let Some((state, _)) = &self.hosts else { return Ok(()) };
         let mut events = Vec::new();
-        let mut some: Vec<(&Offer, &AgentInfo)> = Vec::new();
-        let mut bytes = 0;
+        let mut packer = Packer::new();
+        let event = |offers| pb::Event { event: Some(pb::event::Event::Offers(pb::Offers { offers })) };
         for offer in &offers {
             // The agent was removed meanwhile. The offer is rescinded by an event that follows.
             let Some(agent) = state.registry.agent(offer.agent) else { continue };
-            let size = to_proto::offers([(offer, &agent.info)]).encoded_len();
-            if bytes + size > MESSAGE_BYTES && !some.is_empty() {
-                events.push(to_proto::offers(some.drain(..)));
-                bytes = 0;
-            }
-            some.push((offer, &agent.info));
-            bytes += size;
+            events.extend(packer.push(to_proto::offer(offer, &agent.info)).map(event));
         }
-        if !some.is_empty() {
-            events.push(to_proto::offers(some));
-        }
+        events.extend(Some(packer.take()).filter(|rest| !rest.is_empty()).map(event));
         for event in events {
             self.push(event).await?;
         }

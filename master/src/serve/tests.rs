@@ -67,8 +67,14 @@ impl Port {
 
     /// The next thing that the driver is asked, in at most a few seconds.
     async fn ask(&mut self) -> Ask {
-        let ask = tokio::time::timeout(Duration::from_secs(60), self.inbox.asks.recv()).await;
-        ask.expect("something is asked").expect("the handle lives")
+        loop {
+            let ask = tokio::time::timeout(Duration::from_secs(60), self.inbox.asks.recv()).await;
+            match ask.expect("something is asked").expect("the handle lives") {
+                // Without a reply, the publisher of endpoints stops.
+                Ask::Progress { .. } => {}
+                ask => return ask,
+            }
+        }
     }
 
     /// Answers the next read with the state of an empty cluster.

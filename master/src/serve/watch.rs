@@ -90,10 +90,14 @@ pub(super) type Leaders = Pin<Box<dyn Stream<Item = Result<pb::WatchLeaderRespon
 
 /// The leader now, and each later one. Every agent watches, so this costs neither a worker nor a queue for each.
 pub(super) fn leaders(leader: watch::Receiver<Leader>) -> Leaders {
-    Box::pin(WatchStream::new(leader).map(|Leader { address, epoch, is_self, spread_ms, masters }| {
-        let epoch = (!address.is_empty()).then(|| to_proto::epoch(epoch));
-        Ok(pb::WatchLeaderResponse { leader: address, epoch, is_self, spread_ms, masters })
-    }))
+    Box::pin(WatchStream::new(leader).map(described).map(Ok))
+}
+
+pub(super) fn described(
+    Leader { address, epoch, is_self, spread_ms, masters }: Leader,
+) -> pb::WatchLeaderResponse {
+    let epoch = (!address.is_empty()).then(|| to_proto::epoch(epoch));
+    pb::WatchLeaderResponse { leader: address, epoch, is_self, spread_ms, masters }
 }
 
 /// The status for a reader that has missed something.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use proffer_client::channel::{self, Channel, Habits};
 use proffer_client::credentials::Credentials;
+use proffer_client::leader::Standby;
 use proffer_types::command::Held;
 use proffer_types::event::{AgentOrder, AgentReport, Hello};
 use proffer_types::record::Status;
@@ -165,7 +166,7 @@ impl Identity {
         if let Some(pb::agent_item::Item::Hello(hello)) = &mut message.items[0].item {
             hello.endpoints_digest = self.endpoints_digest;
         }
-        message
+        proffer_agent::compact::announce(message)
     }
 }
 
@@ -195,15 +196,25 @@ impl PlayedAgent {
         credentials: impl Into<Option<&Credentials>>,
         me: &mut Identity,
     ) -> Result<Self, Failure> {
-        Self::over(channel::connect(master, &HABITS, credentials.into()).await?, me).await
+        Self::over(channel::connect(master, &HABITS, credentials.into()).await?, None, me).await
     }
 
     /// Opens a session on a connection that exists.
-    pub(crate) async fn over(channel: Channel, me: &mut Identity) -> Result<Self, Failure> {
+    ///
+    /// # Errors
+    /// The master refuses it.
+    pub async fn over(
+        channel: Channel,
+        standby: Option<Box<Standby>>,
+        me: &mut Identity,
+    ) -> Result<Self, Failure> {
         let (to_master, stream) = mpsc::unbounded_channel();
         to_master.send(Box::new(me.hello()))?;
         let stream = UnboundedReceiverStream::new(stream).map(|message| *message);
-        let inbound = AgentServiceClient::new(channel.clone()).session(stream).await?.into_inner();
+        let inbound = match standby {
+            Some(standby) => standby.resume(stream),
+            None => AgentServiceClient::new(channel.clone()).session(stream).await?.into_inner(),
+        };
         let (id, epoch, orders) = (me.known.unzip().0.unwrap_or_default(), Epoch::default(), VecDeque::new());
         let mut agent =
             Self { id, channel, spread_ms: 0, epoch, orders, endpoints: Vec::new(), to_master, inbound };
@@ -237,7 +248,10 @@ impl PlayedAgent {
 
     /// Obeys the orders that have arrived. Returns the parts of the endpoint table that came with them, or else waits for the
     /// next message.
-    pub(crate) async fn step(
+    ///
+    /// # Errors
+    /// The session has ended.
+    pub async fn step(
         &mut self,
         me: &mut Identity,
         observe: impl Fn(&AgentOrder),
@@ -279,6 +293,7 @@ impl PlayedAgent {
 
     async fn receive(&mut self) -> Result<(), Failure> {
         let mut message = self.inbound.message().await?.ok_or("the master has ended the session")?;
+        from_proto::restore_specs(&mut message);
         let is_no_order =
             |it: &mut pb::MasterItem| matches!(it.item, Some(Item::Authorities(_) | Item::Endpoints(_)));
         for item in message.items.extract_if(.., is_no_order) {

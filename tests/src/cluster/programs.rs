@@ -11,7 +11,7 @@ const OUT_OF_SIGHT: [&str; 6] = ["/home", "/root", "/run", "/tmp", "/var/tmp", "
 /// Where they see what there is.
 const IN_SIGHT: &str = "/opt";
 
-/// A program that was built beside this test.
+/// A program that was built beside this test, or the one in the directory `PROFFER_BASELINE`.
 ///
 /// # Panics
 /// If it is not there, saying what to build.
@@ -20,7 +20,8 @@ pub fn program(name: &str) -> PathBuf {
     let dir = own.parent().expect("a directory");
     // Tests lie in `deps`, one below the programs.
     let dir = if dir.ends_with("deps") { dir.parent().unwrap_or_else(|| Path::new("/")) } else { dir };
-    let path = dir.join(name);
+    let path = std::env::var_os("PROFFER_BASELINE")
+        .map_or_else(|| dir.join(name), |other| Path::new(&other).join(name));
     assert!(path.is_file(), "{} is not there: run `cargo build` in the repository first", path.display());
     path
 }

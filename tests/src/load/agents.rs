@@ -17,7 +17,7 @@ use proffer_wire::agent::v1::EndpointTable;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::cluster::{Failure, HABITS, Identity, PlayedAgent, Refused};
@@ -29,6 +29,8 @@ const REGISTERING_MAX: usize = 64;
 const JOINING_MAX: usize = 4;
 /// A join is idempotent, and times out on a busy machine.
 const JOIN_ATTEMPTS: u32 = 5;
+/// Handing out the tables is not measured, and must not overload the leader.
+const COPY_SPREADS: u64 = 6;
 const BACKOFF_MIN_MS: u64 = 50;
 const BACKOFF_MAX_MS: u64 = 2_000;
 /// The resolution of all times that are measured by the reports.
@@ -45,6 +47,7 @@ pub(super) struct Share {
     pub(super) resources: String,
     pub(super) features: BTreeSet<String>,
     pub(super) join_token: Option<String>,
+    pub(super) defers_tables: bool,
 }
 
 /// A line of a process's standard output.
@@ -61,6 +64,9 @@ pub(super) struct Report {
     pub(super) in_sync: usize,
     /// What all agents together have received of that table.
     pub(super) endpoint_bytes: u64,
+    pub(super) whole_tables: u64,
+    /// Sessions for which a new stream was requested.
+    pub(super) streams: u64,
 }
 
 #[derive(Default)]
@@ -77,15 +83,27 @@ struct Process {
     share: Share,
     state: Mutex<State>,
     joining: Semaphore,
+    /// Whether the agents after the first follow the endpoint table.
+    have_tables: watch::Sender<bool>,
 }
 
-/// Runs agents until standard input is closed.
+/// Runs agents until standard input is closed. A second line gives them their deferred tables.
 pub(super) async fn serve() -> Result<(), Failure> {
     let mut input = BufReader::new(tokio::io::stdin()).lines();
-    let share = serde_json::from_str(&input.next_line().await?.ok_or("no agents were described")?)?;
-    let process = Arc::new(Process { share, state: Mutex::default(), joining: Semaphore::new(JOINING_MAX) });
+    let share: Share = serde_json::from_str(&input.next_line().await?.ok_or("no agents were described")?)?;
+    let process = Arc::new(Process {
+        have_tables: watch::Sender::new(!share.defers_tables),
+        share,
+        state: Mutex::default(),
+        joining: Semaphore::new(JOINING_MAX),
+    });
+    let commands = async {
+        while let Ok(Some(_)) = input.next_line().await {
+            process.have_tables.send_replace(true);
+        }
+    };
     tokio::select! {
-        _ = input.next_line() => Ok(()),
+        () = commands => Ok(()),
         failed = process.report() => failed,
         failed = process.run() => failed,
     }
@@ -148,7 +166,8 @@ impl Process {
     }
 
     fn connections(&self, n: usize, credentials: Option<Credentials>) -> Connections {
-        Connections::watch(&self.share.masters, HABITS, Some(address(n)), move || Ok(credentials.clone()))
+        let open = if self.share.per_connection > 1 { Connections::watch } else { Connections::of_agent };
+        open(&self.share.masters, HABITS, Some(address(n)), move || Ok(credentials.clone()))
     }
 
     async fn join(&self) -> Result<Option<Credentials>, Failure> {
@@ -173,7 +192,7 @@ impl Process {
         me.info.resources = Resources::parse(&self.share.resources)?;
         me.info.attributes.insert("rack".to_owned(), AttributeValue::Text(format!("r{}", n % 40)));
         me.info.features.clone_from(&self.share.features);
-        me.endpoints_digest = Some(0);
+        me.endpoints_digest = (n == self.share.agents.start || !self.share.defers_tables).then_some(0);
         Ok(me)
     }
 
@@ -187,15 +206,28 @@ impl Process {
     ) -> Result<(), Failure> {
         let (masters, mut me, elected) = (&self.share.masters, self.identity(n)?, connections.leader());
         let (mut master, mut backoff_ms, mut failures, mut term) = (0, BACKOFF_MIN_MS, 0, 0);
+        let (mut deadline, mut is_copied) = (None, false);
         loop {
             if let Some(leader) = elected.borrow().as_ref().filter(|leader| leader.epoch > me.epoch_seen) {
                 me.epoch_seen = leader.epoch;
                 master = masters.iter().position(|address| *address == leader.address).unwrap_or(master);
             }
+            let (mut news, seen, at) = (elected.clone(), me.epoch_seen, &masters[master]);
+            let standby = tokio::select! {
+                biased;
+                standby = connections.standby(at, credentials, deadline) => standby,
+                _ = news.wait_for(|it| it.as_ref().is_some_and(|it| it.epoch > seen)) => continue,
+            };
             let mut spread_ms = None;
             let session = async {
-                let channel = connections.connect(&masters[master], credentials).await?;
-                let mut agent = Box::pin(PlayedAgent::over(channel, &mut me)).await?;
+                let channel = connections.connect(at, credentials).await?;
+                self.state().report.streams += u64::from(standby.is_none());
+                let mut agent = Box::pin(PlayedAgent::over(channel, standby, &mut me)).await?;
+                if let Some(digest) = me.endpoints_digest.filter(|_| std::mem::take(&mut is_copied)) {
+                    self.state().moved(0, digest);
+                }
+                let (mut have_tables, lacks_table) =
+                    (self.have_tables.subscribe(), me.endpoints_digest.is_none());
                 spread_ms = Some(agent.spread_ms);
                 drop(registering.take());
                 if std::mem::replace(&mut term, agent.epoch.term) != term {
@@ -205,8 +237,15 @@ impl Process {
                     let count = |order: &AgentOrder| {
                         self.state().report.launches += u64::from(matches!(order, AgentOrder::Launch(_)));
                     };
-                    for part in agent.step(&mut me, count).await? {
-                        self.state().receive(&mut me, &part, n == self.share.agents.start);
+                    let parts = tokio::select! {
+                        parts = agent.step(&mut me, count) => parts?,
+                        _ = have_tables.wait_for(|it| *it), if lacks_table => {
+                            (me.endpoints_digest, is_copied) = (Some(self.state().digest), true);
+                            return Err("it reconnects with a copy of the first agent's table".into());
+                        }
+                    };
+                    for part in parts {
+                        self.state().receive(&mut me, part, n == self.share.agents.start)?;
                     }
                 }
             };
@@ -220,11 +259,18 @@ impl Process {
             }
             let leader = status.and_then(|status| status.metadata().get("proffer-leader")?.to_str().ok());
             let leader = masters.iter().position(|address| Some(address.as_str()) == leader);
-            master = leader.unwrap_or((master + 1) % masters.len());
+            if spread_ms.is_some() {
+                deadline = connections.call_deadline();
+            }
+            let stays = is_copied || (spread_ms.is_some() && deadline.is_some());
+            master = leader.unwrap_or_else(|| (master + usize::from(!stays)) % masters.len());
             failures += 1;
             if let Some(spread_ms) = spread_ms {
                 (backoff_ms, failures) = (BACKOFF_MIN_MS, 0);
-                pause(spread_ms).await;
+                tokio::select! {
+                    () = pause(spread_ms * if is_copied { COPY_SPREADS } else { 1 }) => {}
+                    () = connections.called() => {}
+                }
             } else if failures > masters.len() {
                 let mut elected = elected.clone();
                 tokio::select! {
@@ -245,21 +291,33 @@ impl State {
         self.report.welcomed += usize::from(term == self.report.term);
     }
 
-    fn receive(&mut self, me: &mut Identity, part: &EndpointTable, keeps_table: bool) {
+    fn receive(
+        &mut self,
+        me: &mut Identity,
+        mut part: EndpointTable,
+        keeps_table: bool,
+    ) -> Result<(), Failure> {
+        self.report.whole_tables += u64::from(part.reset);
         self.report.endpoint_bytes += part.encoded_len() as u64;
         if keeps_table {
+            proffer_agent::compact::decompress(&mut part)?;
             if part.reset {
                 self.table.clear();
             }
             part.removed.iter().for_each(|id| _ = self.table.remove(id));
             self.table.extend(part.records.iter().filter(|it| !it.framework.is_empty()).map(|it| it.id));
         }
-        let Some(digest) = part.digest else { return };
+        let Some(digest) = part.digest else { return Ok(()) };
         if keeps_table {
             (self.digest, self.report.endpoints) = (digest, self.table.len());
         }
-        *self.agents_by_digest.entry(me.endpoints_digest.replace(digest).unwrap_or(0)).or_default() -= 1;
-        *self.agents_by_digest.entry(digest).or_default() += 1;
+        self.moved(me.endpoints_digest.replace(digest).unwrap_or(0), digest);
+        Ok(())
+    }
+
+    fn moved(&mut self, from: u64, to: u64) {
+        *self.agents_by_digest.entry(from).or_default() -= 1;
+        *self.agents_by_digest.entry(to).or_default() += 1;
     }
 }
 

@@ -47,13 +47,22 @@ pub struct Shape {
     pub per_connection: Option<usize>,
     pub resources: String,
     pub features: BTreeSet<String>,
+    /// Only one agent of each process follows the endpoint table, until [`Fleet::copy_tables`].
+    pub defers_tables: bool,
 }
 
 impl Shape {
     /// Large machines without optional features.
     pub fn new(agents: usize) -> Self {
         let resources = "cpus:32;mem:128GiB;disk:1TiB;ports:[31000-32000]".into();
-        Self { agents, processes: None, per_connection: None, resources, features: BTreeSet::new() }
+        Self {
+            agents,
+            processes: None,
+            per_connection: None,
+            resources,
+            features: BTreeSet::new(),
+            defers_tables: false,
+        }
     }
 }
 
@@ -74,7 +83,7 @@ impl Fleet {
     /// # Errors
     /// One was refused, or the machine's limits do not allow that many.
     pub async fn start(masters: &[String], shape: Shape, keys: Option<&Keys>) -> Result<Self, Failure> {
-        let Shape { agents: size, processes, per_connection, resources, features } = shape;
+        let Shape { agents: size, processes, per_connection, resources, features, defers_tables } = shape;
         let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         let room = usize::try_from(files.saturating_sub(SPARE_DESCRIPTORS).max(files / 2))?;
         let per_connection = per_connection.unwrap_or_else(|| size.div_ceil(room));
@@ -98,6 +107,7 @@ impl Fleet {
                 per_connection,
                 resources: resources.clone(),
                 features: features.clone(),
+                defers_tables,
                 join_token: keys.map(|keys| keys.join_token.clone()),
             };
             let mut command = Command::new(std::env::current_exe()?);
@@ -139,6 +149,27 @@ impl Fleet {
     /// The bytes of the endpoint table that an agent has received, on average.
     pub fn endpoint_bytes(&self) -> u64 {
         self.reports.borrow().iter().map(|report| report.endpoint_bytes).sum::<u64>() / self.size as u64
+    }
+
+    /// How many whole tables all agents have begun to receive, and how many streams they have requested for sessions.
+    pub fn exchanges(&self) -> [u64; 2] {
+        self.reports
+            .borrow()
+            .iter()
+            .fold([0; 2], |[tables, streams], it| [tables + it.whole_tables, streams + it.streams])
+    }
+
+    /// Gives every agent the table with this many tasks, as if it had followed from the start.
+    ///
+    /// # Errors
+    /// As [`Fleet::welcomed_after`].
+    pub async fn copy_tables(&mut self, tasks: usize) -> Result<(), Failure> {
+        let complete = self.reports.wait_for(|all| all.iter().all(|it| it.endpoints == tasks));
+        drop(tokio::time::timeout(WAIT_LIMIT, complete).await??);
+        for child in &mut self.processes {
+            child.stdin.as_mut().ok_or("no pipe")?.write_all(b"\n").await?;
+        }
+        self.resolving(tasks).await
     }
 
     /// Waits until one leader of a later term has welcomed every agent.

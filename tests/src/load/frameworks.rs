@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use proffer_client::credentials::Credentials;
 use proffer_client::{CallError, Event, EventStream, Handle, Launch, Offer, Options, Scheduler};
+use proffer_types::discovery::names_of_path;
 use proffer_types::{OfferId, Resources, TaskId, TaskLaunch, TaskSpec, TaskState};
 use tokio::task::JoinSet;
 
@@ -39,6 +40,8 @@ pub struct Launcher {
     /// Offers beyond this number are declined for ever.
     offers_max: usize,
     next: usize,
+    /// Whether tasks get DNS names.
+    has_names: bool,
 }
 
 impl Launcher {
@@ -54,7 +57,30 @@ impl Launcher {
     ) -> Result<Self, Failure> {
         let (handle, events) =
             Scheduler::connect_as(credentials, masters, info(name), Options::default()).await?;
-        Ok(Self { handle, events, offers: BTreeMap::new(), offers_max, next: 0 })
+        Ok(Self { handle, events, offers: BTreeMap::new(), offers_max, next: 0, has_names: false })
+    }
+
+    /// Registers a framework whose tasks are endpoints, a hundred for each name.
+    ///
+    /// # Errors
+    /// No leader accepts it.
+    pub async fn of_services(masters: &[String], credentials: Option<Credentials>) -> Result<Self, Failure> {
+        let (handle, events) =
+            Scheduler::standby_as(credentials, masters, info("apps"), Options::default()).await?;
+        Ok(Self { handle, events, offers: BTreeMap::new(), offers_max: usize::MAX, next: 0, has_names: true })
+    }
+
+    /// Holds no more than this many offers from now on, and asks for them.
+    ///
+    /// # Errors
+    /// The framework was ended.
+    pub async fn hold(&mut self, offers_max: usize) -> Result<(), Failure> {
+        self.offers_max = offers_max;
+        let held = std::mem::take(&mut self.offers).into_keys();
+        for some in Vec::from_iter(held).chunks(1_000) {
+            self.handle.decline(some.to_vec(), Some(FOR_EVER)).await?;
+        }
+        Ok(self.handle.revive(Vec::new()).await?)
     }
 
     /// Runs a job. Returns, for each task, the time from its Accept until it was seen running (milliseconds).
@@ -78,7 +104,12 @@ impl Launcher {
                 let count = fit.min(job.per_accept).min(unsent);
                 unsent -= count;
                 sent_at.resize(sent_at.len() + count, Instant::now());
-                let launch = Launch { spec: spec.clone(), tasks: self.name_tasks(count)? };
+                let mut spec = spec.clone();
+                if self.has_names {
+                    Arc::make_mut(&mut spec).discovery.names =
+                        names_of_path(&format!("/shop/service-{}", self.next / 100));
+                }
+                let launch = Launch { spec, tasks: self.name_tasks(count)? };
                 accepts.spawn(accept(self.handle.clone(), offer, launch));
             }
             tokio::select! {
@@ -94,6 +125,11 @@ impl Launcher {
             }
         }
         Ok(times)
+    }
+
+    /// How many tasks the SDK knows.
+    pub fn tasks(&self) -> usize {
+        self.events.tasks().len()
     }
 
     fn name_tasks(&mut self, count: usize) -> Result<Vec<TaskLaunch>, Failure> {

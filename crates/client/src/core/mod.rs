@@ -302,6 +302,18 @@ impl Core {
         self.on_event(now, heard);
     }
 
+    /// What a subscription says of the known tasks.
+    pub(crate) fn checksums(&mut self) -> Vec<u64> {
+        self.tasks.checksums().to_vec()
+    }
+
+    /// Which checksums have matched. Precedes [`Heard::SnapshotEnd`], whose released type has no field for it.
+    pub(crate) fn on_unchanged(&mut self, dial: DialId, unchanged: Vec<bool>) {
+        if self.live.as_ref().is_some_and(|live| live.dial == dial) {
+            self.tasks.unchanged = unchanged;
+        }
+    }
+
     /// The driver has stopped reading because the framework is slow. The stream is not dead then, however silent it is.
     pub fn on_reading_paused(&mut self, now: u64) {
         if let Some(live) = &mut self.live {

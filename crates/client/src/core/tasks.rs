@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use proffer_types::command::Ack;
 use proffer_types::{LaunchId, TaskId};
+use proffer_wire::checksums;
 
 use super::value::{SnapshotTask, TaskView, Update};
 
@@ -39,6 +40,10 @@ pub(super) struct Tasks {
     ended: BTreeMap<LaunchId, Position>,
     ended_order: VecDeque<LaunchId>,
     snapshot: Vec<SnapshotTask>,
+    /// Computed once for all attempts to subscribe. No status arrives between them.
+    checksums: Option<Vec<u64>>,
+    /// Which of them the current snapshot has confirmed, instead of listing their tasks.
+    pub(super) unchanged: Vec<bool>,
 }
 
 /// What a finished snapshot changed.
@@ -53,9 +58,39 @@ impl Tasks {
         &self.views
     }
 
+    /// Checksums that match only where a snapshot would change nothing.
+    pub(super) fn checksums(&mut self) -> &[u64] {
+        self.checksums.get_or_insert_with(|| {
+            let mut sums =
+                vec![0; self.launches.len().div_ceil(checksums::BUCKET_LAUNCHES).min(checksums::BUCKETS_MAX)];
+            for (launch, seen) in &self.launches {
+                let is_settled = |view: &&TaskView| {
+                    view.launch == *launch
+                        && view.role.is_some()
+                        && !view.status.state.is_terminal()
+                        && seen.handed.min(seen.shown) >= Some(view.status.position())
+                };
+                match self.views.get(&seen.task).filter(is_settled) {
+                    Some(view) => {
+                        checksums::add(&mut sums, *launch, view.status.position(), view.status.state)
+                    }
+                    // No task has this position.
+                    None => checksums::add(
+                        &mut sums,
+                        *launch,
+                        (u32::MAX, u32::MAX),
+                        proffer_types::TaskState::Staging,
+                    ),
+                }
+            }
+            sums
+        })
+    }
+
     /// A snapshot begins. It is newer than anything an earlier stream told.
     pub(super) fn begin_snapshot(&mut self) {
         self.snapshot.clear();
+        (self.checksums, self.unchanged) = (None, Vec::new());
         for seen in self.launches.values_mut().filter(|seen| seen.index == TOLD_BY_UPDATE) {
             seen.index = 0;
         }
@@ -97,10 +132,16 @@ impl Tasks {
                 }
             }
         }
+        let is_unchanged =
+            |launch| checksums::bucket(launch, self.unchanged.len()).is_some_and(|at| self.unchanged[at]);
         let gone: Vec<LaunchId> = self
             .launches
             .iter()
-            .filter(|(launch, seen)| seen.index <= index && !told.contains(launch))
+            .filter(|(launch, seen)| {
+                seen.index <= index
+                    && !(seen.shown.is_some() && is_unchanged(**launch))
+                    && !told.contains(launch)
+            })
             .map(|(launch, _)| *launch)
             .collect();
         for launch in gone {

@@ -719,3 +719,44 @@ fn whatever_is_lost_each_launch_happens_once_and_each_end_is_shown_once() {
         assert_eq!(world.model.finals.len(), 3 * asked.len(), "seed {seed}");
     }
 }
+
+#[test]
+fn a_shortened_snapshot_has_the_effect_of_a_whole_one() {
+    use proffer_wire::checksums;
+    let snapshot = |tasks: &mut Tasks, views: Vec<TaskView>, unchanged| {
+        tasks.begin_snapshot();
+        tasks.add_snapshot(
+            views.into_iter().map(|view| SnapshotTask { view, unacknowledged: false }).collect(),
+        );
+        tasks.unchanged = unchanged;
+        let difference = tasks.end_snapshot(9);
+        (difference.changed, difference.gone, tasks.views().clone())
+    };
+    let (mut random, mut tasks, mut omitted) = (Seek::new(&[], 1), Tasks::default(), 0);
+    let mut truth = BTreeMap::from_iter((1..600).map(|launch| (launch, view(launch, TaskState::Running, 1))));
+    for seq in 2..60 {
+        for _ in 0..random.below(5) {
+            let launch = 1 + random.below(700);
+            if random.below(2) == 0 {
+                tasks.update(update(launch, TaskState::Running, seq));
+            }
+            truth.remove(&launch);
+            truth.extend((random.below(3) > 0).then(|| (launch, view(launch, TaskState::Running, seq))));
+        }
+        let whole = snapshot(&mut tasks.clone(), truth.values().cloned().collect(), Vec::new());
+        let mut sums = vec![0; tasks.checksums().len()];
+        truth
+            .values()
+            .for_each(|it| checksums::add(&mut sums, it.launch, it.status.position(), it.status.state));
+        let same = Vec::from_iter(sums.iter().zip(tasks.checksums()).map(|(a, b)| a == b));
+        let rest = Vec::from_iter(
+            truth
+                .values()
+                .filter(|it| checksums::bucket(it.launch, same.len()).is_none_or(|at| !same[at]))
+                .cloned(),
+        );
+        omitted += truth.len() - rest.len();
+        assert!(snapshot(&mut tasks, rest, same) == whole, "round {seq}");
+    }
+    assert!(omitted > 20_000, "{omitted}");
+}

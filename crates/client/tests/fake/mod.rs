@@ -303,7 +303,7 @@ impl SchedulerService for Fake {
             unacknowledged: !task.pending.is_empty(),
         };
         state.tell(Event::Snapshot(pb::Snapshot { tasks: state.tasks.iter().map(known).collect() }));
-        state.tell(Event::SnapshotEnd(pb::SnapshotEnd { index: state.launches }));
+        state.tell(Event::SnapshotEnd(pb::SnapshotEnd { index: state.launches, unchanged: Vec::new() }));
         for (name, task) in &state.tasks {
             task.pending.iter().for_each(|status| state.tell(update(name, task.launch, status)));
         }

@@ -149,6 +149,13 @@ impl Broker {
                 let command = masters::change(call, change);
                 self.propose_admin(registry, caller, reply, call, command);
             }
+            Call::Tick => {
+                self.propose(
+                    caller,
+                    Command::Tick,
+                    Waiting { replies: reply.into_iter().collect(), then: Then::Answer },
+                );
+            }
             Call::MasterNews(news) => {
                 let waiting = Waiting { replies: Vec::new(), then: Then::Answer };
                 self.propose(caller, masters::news(news), waiting);

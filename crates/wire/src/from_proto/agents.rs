@@ -273,7 +273,9 @@ fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option
                 expires_ms: open.expires_ms,
             }
         }
-        Some(Item::Enrol(_) | Item::Authorities(_) | Item::Endpoints(_)) => {
+        Some(
+            Item::Enrol(_) | Item::Authorities(_) | Item::Endpoints(_) | Item::Leader(_) | Item::Resume(_),
+        ) => {
             return problems.invalid(*at, "concerns the agent's connection and is not an order");
         }
         Some(Item::Refused(refused)) => AgentOrder::Refused(refusal(refused, at.field("code"), problems)?),
@@ -378,4 +380,19 @@ pub fn data_request(request: pb::DataRequest) -> Result<(LaunchId, LogRange), Ma
             },
         ))
     })
+}
+
+/// Copies the spec into each launch that refers to the one before it.
+pub fn restore_specs(message: &mut pb::MasterMessage) {
+    let mut previous = None;
+    for item in &mut message.items {
+        let Some(pb::master_item::Item::Launch(launch)) = &mut item.item else {
+            previous = None;
+            continue;
+        };
+        if std::mem::take(&mut launch.same_spec) {
+            launch.spec = Option::<&_>::cloned(previous);
+        }
+        previous = launch.spec.as_ref();
+    }
 }

@@ -38,7 +38,7 @@ use crate::common::v1 as pb;
 use crate::malformed::{Path, Problems};
 
 pub use admin::*;
-pub use agents::{agent_message, data_chunk, data_request, master_message};
+pub use agents::{agent_message, data_chunk, data_request, master_message, restore_specs};
 pub use calls::{
     accept, accept_operation, acknowledge, check_spec, decline, kill, reconcile, revive, send_message,
     shutdown_executor, subscribe, suppress, teardown, update_framework,

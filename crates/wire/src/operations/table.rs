@@ -37,6 +37,7 @@ rpcs! {
         }
         "proffer.agent.v1.AgentService" {
             Session: ActAsAgent, Vital, takes_stream, gives_stream;
+            Standby: ActAsAgent, Vital, takes_stream, gives_stream;
             Data: ActAsAgent, Vital, takes_stream, gives_stream;
             GetSecrets: ActAsAgent, Vital;
         }

@@ -59,6 +59,7 @@ fn listing(held: &[Held]) -> pb::Listing {
 
 fn hello(hello: &Hello) -> pb::Hello {
     pb::Hello {
+        compact: false,
         instance: sixteen(hello.instance.0),
         info: Some(agent_info(&hello.info)),
         boot_id: sixteen(hello.boot_id.0),
@@ -185,11 +186,22 @@ fn data_action(action: DataAction) -> pb::DataAction {
     }
 }
 
+/// A launch without its spec, if that is the spec of the one before it.
+pub fn repeated_launch(previous: &AgentOrder, order: &AgentOrder) -> Option<pb::MasterItem> {
+    let (AgentOrder::Launch(previous), AgentOrder::Launch(order)) = (previous, order) else { return None };
+    (std::sync::Arc::ptr_eq(&previous.spec, &order.spec) && previous.framework_user == order.framework_user)
+        .then(|| pb::MasterItem { item: Some(pb::master_item::Item::Launch(launch_without_spec(order))) })
+}
+
 fn launch_order(order: &LaunchOrder) -> pb::Launch {
     let mut spec = task_spec(&order.spec);
     if spec.user.is_empty() {
         spec.user.clone_from(&order.framework_user);
     }
+    pb::Launch { spec: Some(spec), same_spec: false, ..launch_without_spec(order) }
+}
+
+fn launch_without_spec(order: &LaunchOrder) -> pb::Launch {
     let (array_index, array_count) = order.array.unwrap_or_default();
     pb::Launch {
         agent_seq: order.agent_seq,
@@ -197,7 +209,8 @@ fn launch_order(order: &LaunchOrder) -> pb::Launch {
         framework_id: order.framework.0,
         task_id: order.task_id.as_str().into(),
         role: order.role.as_str().into(),
-        spec: Some(spec),
+        spec: None,
+        same_spec: true,
         resources: resources(&order.resources),
         env: order.env.clone(),
         assignment: order.assignment.as_deref().map(super::tasks::assignment),

@@ -40,6 +40,7 @@ pub fn subscribe(
         session: session.map(|id| id.0),
         origin: sixteen(origin.0),
         suppressed_roles: texts(suppressed),
+        task_checksums: Vec::new(),
         last_seq,
     }
 }

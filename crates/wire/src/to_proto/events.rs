@@ -52,13 +52,20 @@ pub fn snapshot(tasks: Vec<SnapshotTask>) -> pb::Event {
 }
 
 /// The snapshot is complete.
-pub fn snapshot_end(index: u64) -> pb::Event {
-    event(Event::SnapshotEnd(pb::SnapshotEnd { index }))
+pub fn snapshot_end(index: u64, unchanged: Vec<bool>) -> pb::Event {
+    event(Event::SnapshotEnd(pb::SnapshotEnd { index, unchanged }))
 }
 
 /// New offers, each with what its agent says of itself.
 pub fn offers<'a>(offers: impl IntoIterator<Item = (&'a Offer, &'a AgentInfo)>) -> pb::Event {
-    let offer = |(offer, info): (&Offer, &AgentInfo)| pb::Offer {
+    event(Event::Offers(pb::Offers {
+        offers: offers.into_iter().map(|(it, info)| offer(it, info)).collect(),
+    }))
+}
+
+/// One offer of an agent.
+pub fn offer(offer: &Offer, info: &AgentInfo) -> pb::Offer {
+    pb::Offer {
         tag: offer.allotment.as_ref().map_or(0, |it| it.tag),
         id: Some(offer_id(offer.id)),
         agent_id: offer.agent.0,
@@ -69,8 +76,7 @@ pub fn offers<'a>(offers: impl IntoIterator<Item = (&'a Offer, &'a AgentInfo)>) 
         address: super::ip_address(info.address),
         attributes: attributes(&info.published_attributes()),
         unavailability: offer.unavailability.map(unavailability),
-    };
-    event(Event::Offers(pb::Offers { offers: offers.into_iter().map(offer).collect() }))
+    }
 }
 
 /// Offers that are no more.

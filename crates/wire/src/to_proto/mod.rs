@@ -30,7 +30,9 @@ use proffer_types::{ClusterId, Epoch};
 use crate::common::v1 as pb;
 
 pub use admin::*;
-pub use agents::{agent_message, agent_order, agent_report, data_chunk, data_request, master_message};
+pub use agents::{
+    agent_message, agent_order, agent_report, data_chunk, data_request, master_message, repeated_launch,
+};
 pub use calls::{
     accept, acknowledge, call_header, decline, kill, reconcile, revive, send_message, shutdown_executor,
     subscribe, suppress, teardown, update_framework,
@@ -40,7 +42,7 @@ pub use demand::set_demand;
 pub use discovery::{endpoint, endpoint_record};
 pub use events::{
     SnapshotTask, accept_response, agent_unavailability, error, executor_ended, failure, heartbeat, message,
-    offers, rescind, shape, snapshot, snapshot_end, snapshot_task, subscribed, update,
+    offer, offers, rescind, shape, snapshot, snapshot_end, snapshot_task, subscribed, update,
 };
 pub use executors::{executor_event, executor_subscribe, executor_updates};
 pub use frameworks::framework_info;

@@ -166,7 +166,7 @@ fn frameworks_hear_what_is_told() {
     let events = vec![
         to_proto::subscribed(&first),
         to_proto::snapshot(vec![]),
-        to_proto::snapshot_end(4),
+        to_proto::snapshot_end(4, Vec::new()),
         to_proto::offers([(&given, &info)]),
         to_proto::rescind(&[offer(1)]),
         to_proto::update(&update),

@@ -177,6 +177,7 @@ async fn prepare(
         (profile.info.user, profile.info.checkpoint) = (before.user, before.checkpoint);
     }
     let request = native::SubscribeRequest {
+        task_checksums: Vec::new(),
         info: Some(profile.to_native(known.map_or("", |known| &known.info.user), alias)),
         framework_id: known.map(|known| known.id.0),
         origin: origin.0.to_be_bytes().to_vec().into(),
