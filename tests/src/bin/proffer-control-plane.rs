@@ -34,6 +34,11 @@ const QUIET_CPUS: f64 = 0.25;
 const CPUS_PER_CONNECTION: f64 = 0.000_03;
 const QUIET_TIME: Duration = Duration::from_millis(400);
 const QUIET_LIMIT: Duration = Duration::from_secs(120);
+/// The instances that start before a failover, and the pause after each.
+const DEPLOYED: usize = 50;
+const DEPLOY_PAUSE: Duration = Duration::from_millis(20);
+/// How long the tables may take after the last agent is back.
+const TABLES_LIMIT: Duration = Duration::from_secs(20);
 /// Lines of the master's log.
 const SNAPSHOT_STARTED: &str = "taking a snapshot";
 const SNAPSHOT_STORED: &str = "snapshot stored";
@@ -63,6 +68,9 @@ struct Args {
     /// Tasks finish as soon as they run.
     #[arg(long)]
     finish: bool,
+    /// The tasks are endpoints of one framework. In a failover it is deploying more, and its first offer is timed.
+    #[arg(long, conflicts_with_all = ["finish", "frameworks", "snapshots"])]
+    services: bool,
     /// Secure the cluster. Each agent then has its own key.
     #[arg(long)]
     tls: bool,
@@ -92,11 +100,16 @@ async fn run(args: Args) -> Result<(), Failure> {
     let mut result = json!({
         "masters": args.masters, "agents": args.agents, "tasks": args.tasks, "frameworks": args.frameworks,
         "per_accept": args.per_accept, "in_flight": args.in_flight, "finish": args.finish, "tls": args.tls,
+        "services": args.services,
     });
 
     let (empty, begun) = (usage(leader(&cluster)?), Instant::now());
-    let shape =
-        Shape { processes: args.processes, per_connection: args.per_connection, ..Shape::new(args.agents) };
+    let shape = Shape {
+        processes: args.processes,
+        per_connection: args.per_connection,
+        defers_tables: args.services && args.failovers > 0,
+        ..Shape::new(args.agents)
+    };
     let mut fleet = Fleet::start(&masters, shape, keys.as_ref()).await?;
     result["register_s"] = rounded(begun.elapsed().as_secs_f64());
     result["agent_processes"] = fleet.cpu_s().len().into();
@@ -104,7 +117,15 @@ async fn run(args: Args) -> Result<(), Failure> {
     fleet.prepared().await?;
     let registered = usage(leader(&cluster)?);
     let mut retired = JoinSet::new();
-    result["launch"] = launch(&args, &cluster, &fleet, keys.as_ref(), &mut retired).await?;
+    let mut owner;
+    (result["launch"], owner) = launch(&args, &cluster, &fleet, keys.as_ref(), &mut retired).await?;
+    if let Some(owner) = &mut owner {
+        owner.hold(PROBE_OFFERS).await?;
+        tokio::select! {
+            ended = owner.idle(Duration::MAX) => ended?,
+            copied = fleet.copy_tables(args.tasks) => copied?,
+        }
+    }
     let loaded = usage(leader(&cluster)?);
     let per = |after: Usage, before: Usage, count: usize| {
         rounded(after.rss_kib.saturating_sub(before.rss_kib) as f64 / count as f64)
@@ -112,6 +133,7 @@ async fn run(args: Args) -> Result<(), Failure> {
     result["memory"] = json!({
         "mib": loaded.rss_kib >> 10,
         "kib_per_agent": per(registered, empty, args.agents),
+        "loaded_kib_per_agent": per(loaded, empty, args.agents),
         "kib_per_task": per(loaded, registered, args.tasks),
     });
 
@@ -122,7 +144,10 @@ async fn run(args: Args) -> Result<(), Failure> {
     }
     if args.snapshots + args.failovers > 0 {
         let credentials = keys.as_ref().map(|keys| keys.framework.clone());
-        let mut probe = Launcher::connect(&masters, credentials, "probe", PROBE_OFFERS).await?;
+        let mut probe = match owner {
+            Some(owner) => owner,
+            None => Launcher::connect(&masters, credentials, "probe", PROBE_OFFERS).await?,
+        };
         probe.idle(PROBE_TIME).await?;
         if args.snapshots > 0 {
             result["snapshot"] = snapshots(args.snapshots, leader(&cluster)?, &mut probe).await?;
@@ -130,7 +155,7 @@ async fn run(args: Args) -> Result<(), Failure> {
         result["memory"]["peak_mib"] = (usage(leader(&cluster)?).peak_kib >> 10).into();
         if args.failovers > 0 {
             result["failover"] =
-                failovers(args.failovers, &mut cluster, &mut fleet, keys.as_ref(), &mut probe).await?;
+                failovers(&args, &mut cluster, &mut fleet, keys.as_ref(), &mut probe).await?;
         }
     }
     if let Some(ended) = retired.try_join_next() {
@@ -141,15 +166,15 @@ async fn run(args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Launches all tasks. The frameworks stay connected, in `retired`.
+/// Launches all tasks. The frameworks stay connected, in `retired`; that of services is returned.
 async fn launch(
     args: &Args,
     cluster: &Cluster,
     fleet: &Fleet,
     keys: Option<&Keys>,
     retired: &mut JoinSet<Result<(), Failure>>,
-) -> Result<Value, Failure> {
-    let leader = leader(cluster)?;
+) -> Result<(Value, Option<Launcher>), Failure> {
+    let (leader, services, mut owner) = (leader(cluster)?, args.services, None);
     let cpu = || [usage(leader).cpu_s, cluster.masters.iter().map(|it| usage(it).cpu_s).sum()];
     let (before, load, begun) = (cpu(), load_cpu_s(fleet), Instant::now());
     let mut running = JoinSet::new();
@@ -162,8 +187,11 @@ async fn launch(
             finish: args.finish,
         };
         running.spawn(async move {
-            let mut launcher =
-                Launcher::connect(&masters, credentials, &format!("load-{n}"), usize::MAX).await?;
+            let mut launcher = if services {
+                Launcher::of_services(&masters, credentials).await?
+            } else {
+                Launcher::connect(&masters, credentials, &format!("load-{n}"), usize::MAX).await?
+            };
             let times = launcher.run(job).await?;
             Ok::<_, Failure>((launcher, times))
         });
@@ -172,7 +200,11 @@ async fn launch(
     while let Some(done) = running.join_next().await {
         let (launcher, own_times) = done??;
         times.extend(own_times);
-        retired.spawn(launcher.retire());
+        if services {
+            owner = Some(launcher);
+        } else {
+            retired.spawn(launcher.retire());
+        }
     }
     let seconds = begun.elapsed().as_secs_f64();
     // The last acknowledgements and declines belong to the cost.
@@ -180,7 +212,7 @@ async fn launch(
     let after = cpu();
     let [leader_s, masters_s] = [0, 1].map(|n| after[n] - before[n]);
     let [load_s, busiest_s] = load_cpu_s_since(&load, fleet);
-    Ok(json!({
+    let result = json!({
         "per_s": (args.tasks as f64 / seconds).round(),
         "per_cpu_s": (args.tasks as f64 / leader_s).round(),
         "per_cpu_s_of_all_masters": (args.tasks as f64 / masters_s).round(),
@@ -188,7 +220,8 @@ async fn launch(
         "load_cpu_s": rounded(load_s),
         "busiest_load_process_cpu_s": rounded(busiest_s),
         "latency_ms": percentiles(&mut times),
-    }))
+    });
+    Ok((result, owner))
 }
 
 /// Times single launches while the leader takes snapshots, and between them.
@@ -230,7 +263,7 @@ async fn time_launches(probe: &mut Launcher, is_over: impl Fn() -> bool) -> Resu
 
 /// Kills the leader, and times the first offer of the next one and the return of the last agent.
 async fn failovers(
-    rounds: usize,
+    args: &Args,
     cluster: &mut Cluster,
     fleet: &mut Fleet,
     keys: Option<&Keys>,
@@ -238,7 +271,7 @@ async fn failovers(
 ) -> Result<Value, Failure> {
     let mut results: BTreeMap<&str, Vec<f64>> = BTreeMap::new();
     let is_alone = cluster.masters.len() == 1;
-    for _ in 0..rounds {
+    for round in 1..=args.failovers {
         let old = leader_index(cluster)?;
         let mut counters = Vec::new();
         for (_, master) in cluster.masters.iter().enumerate().filter(|(n, _)| *n != old) {
@@ -246,6 +279,15 @@ async fn failovers(
                 counters.push(Handshakes::from_now(&master.address, &keys.token).await?);
             }
         }
+        if args.services {
+            probe.hold(PROBE_OFFERS).await?;
+            probe.idle(PROBE_TIME).await?;
+            for _ in 0..DEPLOYED {
+                probe.idle(DEPLOY_PAUSE).await?;
+                probe.run(Job { tasks: 1, per_accept: 1, in_flight: 1, finish: false }).await?;
+            }
+        }
+        let exchanges = fleet.exchanges();
         let mut masters_s: Vec<f64> = cluster.masters.iter().map(|master| usage(master).cpu_s).collect();
         let (term, load, begun) = (fleet.term(), load_cpu_s(fleet), Instant::now());
         cluster.masters[old].kill();
@@ -269,28 +311,45 @@ async fn failovers(
             note("leader_cpu_s", leader_s);
             note("load_cpu_s", load_s);
             note("busiest_load_process_cpu_s", busiest_s);
+            let mut is_current = true;
+            if args.services {
+                let tables =
+                    tokio::time::timeout(TABLES_LIMIT, fleet.resolving(args.tasks + round * DEPLOYED)).await;
+                is_current = tables.ok().transpose()?.is_some();
+                note(
+                    if is_current { "tables_current_ms" } else { "tables_not_current_after_ms" },
+                    begun.elapsed().as_secs_f64() * 1e3,
+                );
+                note("leader_cpu_s_with_tables", usage(&cluster.masters[new]).cpu_s - masters_s[new]);
+            }
+            for (n, name) in ["whole_tables", "new_streams"].into_iter().enumerate() {
+                note(name, (fleet.exchanges()[n] - exchanges[n]) as f64);
+            }
             let offered = tokio::time::timeout(QUIET_LIMIT, first_offer).await;
             note(
                 "first_offer_ms",
                 offered.map_err(|_| "all agents were back, but no offer was made")??.as_secs_f64() * 1e3,
             );
+            if !is_current {
+                return Ok(false);
+            }
             until_quiet(&cluster.masters[new]).await?;
             let mut handshakes = None;
             for counter in counters {
                 *handshakes.get_or_insert(0) += counter.count().await?.iter().sum::<u64>();
             }
             handshakes.into_iter().for_each(|count| note("handshakes", count as f64));
-            if !is_alone {
+            if !is_alone && round < args.failovers {
                 cluster.masters[old].start();
                 // It replays its log and accepts every agent's connection, which would slow the next failover down.
                 fleet.prepared().await?;
                 until_quiet(&cluster.masters[old]).await?;
             }
-            Ok::<(), Failure>(())
+            Ok::<_, Failure>(true)
         };
         tokio::select! {
             ended = framework => ended?,
-            measured = measure => measured?,
+            measured = measure => if !measured? { break },
         }
     }
     Ok(results.iter_mut().map(|(name, values)| (*name, percentiles(values))).collect())

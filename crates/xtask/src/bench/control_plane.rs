@@ -16,8 +16,12 @@ const PEER_PROGRAMS: [&str; 3] = ["etcd", "kube-apiserver", "kube-scheduler"];
 /// Nodes and pods. More pods would only take longer.
 const PEER_SIZE: [&str; 2] = ["1000", "3000"];
 
+/// The results that are compared with a baseline's.
+const COMPARED: [&str; 3] =
+    ["/launch/per_cpu_s", "/failover/leader_cpu_s/p50", "/failover/first_offer_ms/p50"];
+
 /// The name and the flags of each case. The defaults are one master, 1,000 agents, 20,000 tasks and one framework.
-const CASES: [(&str, &str); 15] = [
+const CASES: [(&str, &str); 19] = [
     ("1k", ""),
     ("1k-serial", "--in-flight=1"),
     ("1k-finish", "--finish"),
@@ -25,10 +29,17 @@ const CASES: [(&str, &str); 15] = [
     ("1k-masters", "--masters=3"),
     ("1k-tls", "--tls"),
     ("1k-tls-frameworks", "--tls --frameworks=100"),
+    ("1k-tls-few", "--tls --tasks=5000 --per-accept=5"),
+    ("1k-tls-endpoints", "--tls --tasks=5000 --per-accept=5 --services"),
+    ("1k-tls-failover", "--tasks=10000 --per-accept=10 --masters=3 --tls --services --failovers=1"),
+    ("10k-tls-services", "--agents=10000 --tasks=100000 --per-accept=10 --tls --services"),
     ("10k-tls", "--agents=10000 --tasks=100000 --tls --idle"),
     ("5k", "--agents=5000 --tasks=100000"),
     ("10k-failover", "--agents=10000 --tasks=100000 --masters=3 --idle --failovers=3"),
-    ("10k-tls-failover", "--agents=10000 --tasks=100000 --masters=3 --tls --idle --failovers=3"),
+    (
+        "10k-tls-failover",
+        "--agents=10000 --tasks=100000 --per-accept=10 --masters=3 --tls --services --failovers=1",
+    ),
     ("50k", "--agents=50000 --tasks=500000"),
     ("50k-shared", "--agents=50000 --tasks=500000 --per-connection=200"),
     ("50k-serial", "--agents=50000 --tasks=500000 --in-flight=1"),
@@ -46,6 +57,9 @@ pub(super) struct Args {
     /// A directory with `proffer-master` and `proffer-control-plane`, instead of building them.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    /// A directory with the `proffer-master` of another release, which runs each case in turn with this one.
+    #[arg(long, value_name = "DIR")]
+    baseline: Option<PathBuf>,
 }
 
 fn names() -> Vec<&'static str> {
@@ -80,7 +94,20 @@ pub(super) fn run(args: &Args) -> Result<bool> {
         for (name, flags) in CASES.into_iter().filter(|(name, _)| is_wanted(name)) {
             let mut command = Command::new(&program);
             command.args(flags.split_whitespace());
-            let rate = number(&measure(name, command)?["launch"], "per_cpu_s")?;
+            let result = measure(name, command)?;
+            if let Some(dir) = &args.baseline {
+                let mut command = Command::new(&program);
+                command.args(flags.split_whitespace()).env("PROFFER_BASELINE", dir.canonicalize()?);
+                let baseline = measure(&format!("{name}, baseline"), command)?;
+                for path in COMPARED {
+                    if let [Some(own), Some(other)] =
+                        [&result, &baseline].map(|it| it.pointer(path)?.as_f64())
+                    {
+                        medians.note(&format!("{name}: {path}, relative to the baseline"), own / other);
+                    }
+                }
+            }
+            let rate = number(&result["launch"], "per_cpu_s")?;
             medians.note(&format!("{name}: launches per CPU-second"), rate);
             rates.insert(name, rate);
         }

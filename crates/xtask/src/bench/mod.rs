@@ -55,6 +55,12 @@ enum What {
     },
     /// The masters under up to 50,000 simulated agents: launches per CPU-second, memory, failover and snapshots.
     ControlPlane(control_plane::Args),
+    /// CPU time of VIPs and of repeated outside names, beside a direct connection and dnsmasq. Needs root and dnsmasq.
+    DataPath {
+        /// A directory with the `proffer-agent` of another release, to measure in turn.
+        #[arg(long, value_name = "DIR")]
+        baseline: Option<PathBuf>,
+    },
     /// What the kernel takes to start a process, a container, to make an append durable, to send a message.
     Floor {
         /// Another program of the same modes, in C: measured in turn with ours.
@@ -95,6 +101,12 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             Ok(process::show(command, LIMIT)?.ok())
         }
         What::ControlPlane(args) => control_plane::run(args),
+        What::DataPath { baseline } => {
+            workspace::build(&["--profile=dist", "-p", "proffer-agent"])?;
+            let mut command = std::process::Command::new(control_plane::build("proffer-data-path-bench")?);
+            command.args(baseline);
+            Ok(process::show(command, LIMIT)?.ok())
+        }
         What::Floor { floor_c } => floor::run(floor_c.as_deref()),
         What::Jobs(args) => jobs::run(args),
         What::Launch(args) => launch::run(args),
