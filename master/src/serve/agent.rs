@@ -36,7 +36,7 @@ const OPENING_TIMEOUT: Duration = Duration::from_secs(60);
 /// Sessions that open at once. They are all that a framework's call can find ahead of it in a queue: some milliseconds of work.
 const TURNS: usize = 128;
 /// A silent agent or a slow disk keeps a turn no longer than this.
-const TURN: Duration = Duration::from_millis(250);
+const TURN_TIMEOUT: Duration = Duration::from_millis(250);
 /// New streams that may be opening or waiting for their turn. The last gets it before its agent gives up.
 const OPENINGS_MAX: usize = 2_000;
 /// When an agent that was refused for that may come again (milliseconds).
@@ -394,8 +394,8 @@ struct Teller {
     endpoints: Subscription,
 }
 
-/// What there is to tell.
-enum Turn {
+/// What a session sends next.
+enum Outgoing {
     Orders(Result<Vec<AgentOrder>, StreamEnd>),
     Frame(Bytes),
 }
@@ -404,11 +404,11 @@ impl Teller {
     /// Kept small like [`Listener::run`].
     async fn run(mut self: Box<Self>, mut opening: Option<Opening>, permit: OwnedSemaphorePermit) {
         let (mut permit, mut answered, mut welcomed) = (Some(permit), false, false);
-        let late = tokio::time::sleep(TURN);
+        let late = tokio::time::sleep(TURN_TIMEOUT);
         tokio::pin!(late);
         let status = loop {
-            let turn = tokio::select! {
-                orders = self.stream.next(ITEMS_MAX) => Turn::Orders(orders),
+            let outgoing = tokio::select! {
+                orders = self.stream.next(ITEMS_MAX) => Outgoing::Orders(orders),
                 () = late.as_mut(), if !answered => {
                     if permit.take().is_some() {
                         late.as_mut().reset(Instant::now() + OPENING_TIMEOUT);
@@ -418,8 +418,8 @@ impl Teller {
                     break status::deadline(text);
                 }
                 // Only what has been welcomed belongs to this cluster.
-                item = self.keys.next(), if answered => Turn::Frame(self.frame(vec![*item])),
-                Some(frame) = self.endpoints.next(), if welcomed => Turn::Frame(frame),
+                item = self.keys.next(), if answered => Outgoing::Frame(self.frame(vec![*item])),
+                Some(frame) = self.endpoints.next(), if welcomed => Outgoing::Frame(frame),
                 () = self.outlet.closed() => return,
                 failure = &mut self.failure => {
                     // The agent has ended its half, or the listener has reason to end the session.
@@ -429,13 +429,13 @@ impl Teller {
                     }
                 }
             };
-            match turn {
-                Turn::Frame(frame) => {
+            match outgoing {
+                Outgoing::Frame(frame) => {
                     if Box::pin(self.send(frame)).await.is_err() {
                         return;
                     }
                 }
-                Turn::Orders(Ok(mut orders)) => {
+                Outgoing::Orders(Ok(mut orders)) => {
                     if let Err(status) = Box::pin(sealed::open_launches(&self.keeper, &mut orders)).await {
                         break status;
                     }
@@ -456,11 +456,11 @@ impl Teller {
                         return;
                     }
                 }
-                Turn::Orders(Err(StreamEnd::NotLeader)) => {
+                Outgoing::Orders(Err(StreamEnd::NotLeader)) => {
                     let leader = Box::pin(leader(&self.handle)).await;
                     break status::stream_end(StreamEnd::NotLeader, leader.as_deref());
                 }
-                Turn::Orders(Err(end)) => break status::stream_end(end, None),
+                Outgoing::Orders(Err(end)) => break status::stream_end(end, None),
             }
         };
         drop((opening, permit));

@@ -53,3 +53,30 @@ pub(super) async fn until_resumed(
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt, StreamExt};
+    use prost::Message;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_elected_master_calls_an_agent_only_in_its_turn() {
+        let (elect, leader) = watch::channel(Leader::default());
+        let ((outlet, mut messages), turns) = (Outlet::new(Arc::default()), Arc::new(Semaphore::new(0)));
+        let mut standby = Box::pin(until_resumed(leader, &outlet, &turns));
+        let mut step = || {
+            let turn = standby.as_mut().now_or_never().flatten();
+            let frame = messages.next().now_or_never().flatten().map(Result::unwrap);
+            (turn, frame.and_then(|it| pb::MasterMessage::decode(&it[5..]).unwrap().items.remove(0).item))
+        };
+        assert!(matches!(step(), (None, Some(Item::Leader(_)))));
+        elect.send_replace(Leader { address: "here".into(), is_self: true, ..Leader::default() });
+        assert!(matches!(step(), (None, None)));
+        turns.add_permits(1);
+        let called = step();
+        assert!(matches!(called, (Some(_), Some(Item::Resume(_)))));
+        assert_eq!(turns.available_permits(), 0);
+    }
+}

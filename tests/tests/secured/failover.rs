@@ -62,9 +62,15 @@ async fn a_failover_needs_no_handshake_and_revocation_closes_idle_connections() 
         .await;
     let node = Credentials::node(keyring.trust(), &pair);
     let habits = Habits { ping_every: LIMIT, ping_timeout: LIMIT, stream_window: None };
-    let connections = Connections::watch(&masters, habits, None, move || Ok(Some(node.clone())));
-    until_true("connections to the followers", LIMIT, || connections.count() >= 2).await;
+    let connections = Connections::of_agent(&masters, habits, None, move || Ok(Some(node.clone())));
+    until_true("standby sessions with the followers", LIMIT, || {
+        connections.count() >= 2 && connections.call_deadline().is_some()
+    })
+    .await;
     let revoke = access::RevokeNode { agent_id: 0, key: KeyId(key.public_hash()).to_string() };
     access::change(&admin, access::Order::RevokeNode(revoke)).await.expect("revoked");
-    until_true("the end of all connections", LIMIT, || connections.count() == 0).await;
+    until_true("the end of all connections", LIMIT, || {
+        connections.count() == 0 && connections.call_deadline().is_none()
+    })
+    .await;
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use proffer_types::access::{Account, KeyId, Protection};
 use proffer_types::command::{
     AcceptPart, Ack, AdminId, Answer, Attach, CallId, Command, CompletionReason, Entry, Held, Launch, Member,
-    Operation, Refusal, Rejection,
+    Operation, Refusal, Rejection, Resume,
 };
 use proffer_types::container::{
     self, Burst, Check, Container, ContainerPort, Download, File, HealthCheck, Io, IoLimit, Probe, ProbePort,
@@ -518,6 +518,13 @@ impl Dice {
                     expect: Expect::from_revision(dice.maybe(Self::number)),
                 }),
             },
+            29 => Command::ResumeAgents(self.some(3, |dice| Resume {
+                agent: AgentId(dice.number()),
+                caller: dice.caller(),
+                attachment: dice.number(),
+                last_seq: dice.number(),
+                digest: dice.number(),
+            })),
             _ => unreachable!("there are {COMMANDS} kinds"),
         }
     }
@@ -771,7 +778,7 @@ impl Dice {
     }
 }
 
-pub(crate) const COMMANDS: usize = 29;
+pub(crate) const COMMANDS: usize = 30;
 /// Those of the first release.
 pub(crate) const FIRST_COMMANDS: usize = 17;
 /// Those that came with groups and executors, too.
