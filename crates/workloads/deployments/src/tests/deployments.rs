@@ -432,3 +432,18 @@ fn a_release_without_checks_must_last_once_before_it_replaces_another() {
         assert!(cluster.census() == "v2=4" && cluster.is_idle());
     }
 }
+
+#[test]
+fn a_minimum_of_zero_skips_the_probation_of_a_release_without_checks() {
+    let mut cluster = Cluster::new(2, 20);
+    for cmd in ["v1", "v2"] {
+        cluster.put([app(
+            "/web",
+            cmd,
+            4,
+            json!({"healthChecks": [], "labels": {"PROFFER_MIN_HEALTHY": "0s"}}),
+        )]);
+        cluster.wait(4_000);
+        assert_eq!(cluster.census(), format!("{cmd}=4"));
+    }
+}
