@@ -103,8 +103,9 @@ async fn servers(work_dir: &Path) -> Option<usize> {
     let sandboxes =
         audit::contained(work_dir).into_iter().map(|pid| PathBuf::from(format!("/proc/{pid}/cwd")));
     let files = sandboxes.filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().flatten();
-    let socket =
-        files.map(|file| file.path()).find(|path| path.extension().is_some_and(|it| it == "sock"))?;
+    let socket = files
+        .map(|file| file.path())
+        .find(|path| path.file_name().is_some_and(|it| it.to_string_lossy().starts_with("haproxy-")))?;
     let (mut stream, mut text) = (UnixStream::connect(socket).await.ok()?, String::new());
     stream.write_all(b"show servers state\n").await.ok()?;
     stream.read_to_string(&mut text).await.ok()?;
