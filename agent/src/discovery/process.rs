@@ -198,14 +198,21 @@ async fn serve(mut arguments: impl Iterator<Item = OsString>) -> Result<()> {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
-            ended = &mut dns => return ended?.context("serve DNS"),
-            _ = wakes.recv() => {}
-            _ = ticks.tick() => if !is_needed(&follower.files) {
-                return Ok(());
-            },
+                    ended = &mut dns => return ended?.context("serve DNS"),
+                    _ = wakes.recv() => {}
+                    _ = ticks.tick() => if has_descriptors() && !is_needed(&follower.files) && has_descriptors() {
+                        return Ok(());
+                    },
         }
-        follower.refresh().await;
+        if has_descriptors() {
+            follower.refresh().await;
+        }
     }
+}
+
+/// While clients hold all file descriptors, every file seems to be missing.
+fn has_descriptors() -> bool {
+    [(); 8].map(|()| File::open("/")).iter().all(Result::is_ok)
 }
 
 fn is_needed(files: &Files) -> bool {

@@ -5,6 +5,7 @@
 
 mod abandoned;
 mod addresses;
+mod admission;
 mod cache;
 mod forward;
 mod hold;
@@ -36,6 +37,8 @@ pub struct State {
     pub upstreams: Vec<SocketAddr>,
     /// Addresses that are out of reach, and whose tasks may have been replaced without this node's knowledge.
     pub(crate) doubtful: BTreeSet<IpAddr>,
+    /// Backends that have not responded to the proxy. Without a leader, nobody else withdraws them.
+    pub(crate) unresponsive: BTreeSet<SocketAddr>,
 }
 
 /// A [`State`] that can be changed while it is served. Cheap to clone.

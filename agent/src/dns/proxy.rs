@@ -2,25 +2,25 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt::Mark};
 use proffer_containerizer::overlay::EXEMPT_MARK;
 use rustix::net::sockopt;
+use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::dns::abandoned::Watchers;
+use crate::dns::admission::Admission;
 use crate::dns::{Addresses, Shared, sample, splice};
 
-/// The most connections. Further ones are reset.
-const CONNECTIONS_MAX: usize = 16_384;
 /// The most backends that are tried for one connection.
 const ATTEMPTS_MAX: usize = 5;
 /// Long enough for one retransmitted SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A backend that is gone for good is forgotten after five to ten minutes.
+const PROBES_MAX: usize = 150;
 /// A peer that has vanished is noticed by keepalive probes, which start after this time.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 /// How often a connection into a named network is checked against the policy again.
@@ -30,18 +30,20 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// Proxies each connection that was redirected to `listener`. Never returns.
 pub async fn serve_vips(listener: TcpListener, state: Shared) {
-    let (connections, watchers) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Watchers::default());
+    let admission = Admission::new(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
+    let watchers = Watchers::default();
     loop {
         let Ok((client, from)) = listener.accept().await else {
             sleep(PAUSE).await;
             continue;
         };
-        let Ok(permit) = connections.clone().try_acquire_owned() else {
+
+        let vip = sockopt::ip_original_dst(&client).ok();
+        let Some(vip) = vip.and_then(|vip| Some((Addresses::slot(*vip.ip())?, vip.port()))) else {
             reset(&client);
             continue;
         };
-        let vip = sockopt::ip_original_dst(&client).ok();
-        let Some(vip) = vip.and_then(|vip| Some((Addresses::slot(*vip.ip())?, vip.port()))) else {
+        let Some(permit) = admission.admit((from.ip(), vip.0)) else {
             reset(&client);
             continue;
         };
@@ -49,7 +51,7 @@ pub async fn serve_vips(listener: TcpListener, state: Shared) {
         let (state, watchers) = (state.clone(), watchers.clone());
         tokio::spawn(async move {
             let abandoned = |backend| watchers.abandoned((from.ip(), vip, backend), &state);
-            relay(client, from.ip(), sample(backends, ATTEMPTS_MAX), &state, abandoned).await;
+            relay(client, from.ip(), sample(backends, usize::MAX), &state, abandoned).await;
             drop(permit);
         });
     }
@@ -59,15 +61,25 @@ pub async fn serve_vips(listener: TcpListener, state: Shared) {
 pub(crate) async fn relay<F: Future<Output = ()>>(
     mut client: TcpStream,
     from: IpAddr,
-    backends: Vec<SocketAddr>,
+    mut backends: Vec<SocketAddr>,
     state: &Shared,
     abandoned: impl Fn(SocketAddr) -> F,
 ) {
+    {
+        let unresponsive = &state.read().unresponsive;
+        backends.sort_by_key(|it| unresponsive.contains(it));
+    }
+    backends.truncate(ATTEMPTS_MAX);
+    backends.shrink_to_fit();
     for backend in backends {
         let is_member = state.read().zone.networks.of(backend.ip()).is_some();
-        let Ok(Ok(mut server)) = timeout(CONNECT_TIMEOUT, connect(backend, is_member)).await else {
+        let Some(response) = dial(backend, is_member).await else {
+            if state.write().unresponsive.insert(backend) {
+                tokio::spawn(probe(backend, is_member, state.clone()));
+            }
             continue;
         };
+        let Ok(mut server) = response else { continue };
         for stream in [&client, &server] {
             let _ = stream.set_nodelay(true);
             let _ = sockopt::set_socket_keepalive(stream, true);
@@ -87,6 +99,23 @@ pub(crate) async fn relay<F: Future<Output = ()>>(
         break;
     }
     reset(&client);
+}
+
+/// `None` if the backend's machine does not respond.
+async fn dial(backend: SocketAddr, is_exempt: bool) -> Option<io::Result<TcpStream>> {
+    let response = timeout(CONNECT_TIMEOUT, connect(backend, is_exempt)).await.ok();
+    response.filter(|it| !it.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::HostUnreachable))
+}
+
+/// Finds out when an unresponsive backend is back, so that no client has to wait for that.
+async fn probe(backend: SocketAddr, is_exempt: bool, state: Shared) {
+    for _ in 0..PROBES_MAX {
+        sleep(CONNECT_TIMEOUT).await;
+        if dial(backend, is_exempt).await.is_some() {
+            break;
+        }
+    }
+    state.write().unresponsive.remove(&backend);
 }
 
 /// The node's rules would judge a connection into a named network by the proxy's address, and not by its client's.

@@ -434,6 +434,30 @@ async fn the_proxy_tries_another_backend_and_resets_if_there_is_none() {
     }
 }
 
+#[tokio::test]
+async fn an_unresponsive_backend_is_tried_last_until_it_responds() {
+    let listen = || {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        socket.listen(0).unwrap()
+    };
+    let (front, silent, good, state) = (listen(), listen(), listen(), Shared::default());
+    let backends = [&silent, &good].map(|it| it.local_addr().unwrap());
+    // With a full backlog the kernel ignores further connections.
+    let _waiting = TcpStream::connect(backends[0]).await.unwrap();
+    for list in [backends.to_vec(), [&[backends[0]; 5][..], &backends].concat()] {
+        let _client = TcpStream::connect(front.local_addr().unwrap()).await.unwrap();
+        let accepted = front.accept().await.unwrap().0;
+        tokio::select! {
+            () = proxy::relay(accepted, ip(99), list, &state, |_| std::future::pending()) => panic!("no backend"),
+            _ = good.accept() => {}
+        }
+    }
+    while !state.read().unresponsive.is_empty() {
+        _ = tokio::time::timeout(std::time::Duration::from_millis(50), silent.accept()).await;
+    }
+}
+
 #[test]
 fn a_silent_task_comes_after_good_ones_and_before_failing_ones() {
     let mut zone = Zone::default();
