@@ -56,13 +56,6 @@ pub fn snapshot_end(index: u64, unchanged: Vec<bool>) -> pb::Event {
     event(Event::SnapshotEnd(pb::SnapshotEnd { index, unchanged }))
 }
 
-/// New offers, each with what its agent says of itself.
-pub fn offers<'a>(offers: impl IntoIterator<Item = (&'a Offer, &'a AgentInfo)>) -> pb::Event {
-    event(Event::Offers(pb::Offers {
-        offers: offers.into_iter().map(|(it, info)| offer(it, info)).collect(),
-    }))
-}
-
 /// One offer of an agent.
 pub fn offer(offer: &Offer, info: &AgentInfo) -> pb::Offer {
     pb::Offer {

@@ -42,7 +42,7 @@ pub use demand::set_demand;
 pub use discovery::{endpoint, endpoint_record};
 pub use events::{
     SnapshotTask, accept_response, agent_unavailability, error, executor_ended, failure, heartbeat, message,
-    offer, offers, rescind, shape, snapshot, snapshot_end, snapshot_task, subscribed, update,
+    offer, rescind, shape, snapshot, snapshot_end, snapshot_task, subscribed, update,
 };
 pub use executors::{executor_event, executor_subscribe, executor_updates};
 pub use frameworks::framework_info;

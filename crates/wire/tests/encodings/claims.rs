@@ -129,12 +129,9 @@ fn older_frameworks_see_only_what_they_can_use() {
     let (id, framework, agent, role) =
         (OfferId::default(), FrameworkId(1), AgentId(3), name().role().clone());
     let offer = Offer { id, framework, role, agent, resources, unavailability: None, allotment: None };
-    let Some(pb::event::Event::Offers(sent)) = to_proto::offers([(&offer, &AgentInfo::default())]).event
-    else {
-        panic!("no offers")
-    };
-    assert_eq!(sent.offers[0].resources, to_proto::resources(&r("cpus:1;cpus(eng):2")));
-    assert_eq!(sent.offers[0].claimed.len(), 4);
+    let sent = to_proto::offer(&offer, &AgentInfo::default());
+    assert_eq!(sent.resources, to_proto::resources(&r("cpus:1;cpus(eng):2")));
+    assert_eq!(sent.claimed.len(), 4);
 }
 
 #[test]

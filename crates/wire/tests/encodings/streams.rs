@@ -167,7 +167,11 @@ fn frameworks_hear_what_is_told() {
         to_proto::subscribed(&first),
         to_proto::snapshot(vec![]),
         to_proto::snapshot_end(4, Vec::new()),
-        to_proto::offers([(&given, &info)]),
+        pb::Event {
+            event: Some(pb::event::Event::Offers(pb::Offers {
+                offers: vec![to_proto::offer(&given, &info)],
+            })),
+        },
         to_proto::rescind(&[offer(1)]),
         to_proto::update(&update),
         to_proto::update(&unknown),
