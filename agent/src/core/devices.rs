@@ -25,8 +25,10 @@ pub struct Edits {
     pub mounts: Vec<DeviceMount>,
     pub links: Vec<RootLink>,
     pub env: Vec<(String, String)>,
-    /// Appended to `LD_LIBRARY_PATH`.
+    /// Where the loader must find the driver's libraries.
     pub library_dirs: Vec<String>,
+    /// The targets of the mounts in those directories that are 64-bit libraries.
+    pub libraries: Vec<PathBuf>,
     pub groups: Vec<u32>,
 }
 

@@ -1,14 +1,20 @@
-//! Puts a launch's devices, with their drivers' files and variables, into its container. No I/O.
+//! Puts a launch's devices, with their drivers' files and variables, into its container.
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
 use proffer_containerizer::{ContainerSpec, RootLink, Volume, VolumeFiles};
+use proffer_types::container::{File, Network};
 use proffer_types::record::LaunchOrder;
 
+use super::{gang, linker_cache};
 use crate::core::{Core, DeviceMount, Edits};
 
 const LIBRARY_PATH: &str = "LD_LIBRARY_PATH";
+/// Has links to the driver's libraries and nothing else. Only in /dev can every container get links.
+const LIBRARY_LINKS: &str = "/dev/proffer-libraries";
+/// Keeps the driver in the cache when the task runs `ldconfig`, as package managers do.
+const LINKER_CONFIG: &str = "/etc/ld.so.conf.d/zz-proffer-devices.conf";
 /// The longest chain of links that is followed.
 const LINKS_MAX: usize = 8;
 
@@ -26,9 +32,7 @@ pub(crate) fn with_devices(core: &Core, order: &LaunchOrder, mut spec: Container
     let mut env: BTreeMap<String, String> = std::mem::take(&mut spec.env).into_iter().collect();
     for edits in &all {
         env.extend(edits.env.iter().filter(|(name, _)| !is_own(name)).cloned());
-        for dir in &edits.library_dirs {
-            append(env.entry(LIBRARY_PATH.into()).or_default(), ':', dir);
-        }
+
         spec.devices.nodes.extend(edits.nodes.iter().cloned());
         spec.devices.links.extend(edits.links.iter().cloned());
         spec.devices.groups.extend(&edits.groups);
@@ -39,8 +43,14 @@ pub(crate) fn with_devices(core: &Core, order: &LaunchOrder, mut spec: Container
         append(names.entry(format!("PROFFER_DEVICES_{resource}")).or_default(), ',', &grant.name);
     }
     env.extend(names);
-    spec.env = env.into_iter().collect();
     add_mounts(&all, &mut spec);
+    for dir in add_libraries(&all, &mut spec) {
+        append(env.entry(LIBRARY_PATH.into()).or_default(), ':', dir);
+    }
+    if order.spec.container.network == Network::Host {
+        gang::name_interface(&mut env);
+    }
+    spec.env = env.into_iter().collect();
     spec
 }
 
@@ -77,6 +87,45 @@ fn add_mounts(all: &[&Edits], spec: &mut ContainerSpec) {
             volumes.push(Volume { path, files: VolumeFiles::Trusted(source), writable });
         }
     }
+}
+
+/// Lets the loader find the driver's libraries, and returns the directories that it must search for that. The system's are never
+/// among them, because `LD_LIBRARY_PATH` takes precedence over a program's `RUNPATH`.
+fn add_libraries<'a>(all: &[&'a Edits], spec: &mut ContainerSpec) -> Vec<&'a str> {
+    let dirs = Vec::from_iter(all.iter().flat_map(|edits| &edits.library_dirs).map(String::as_str));
+    let is_mounted = |dir: &&str| {
+        all.iter().flat_map(|edits| &edits.mounts).any(|it| Path::new(dir).starts_with(&it.target))
+    };
+    let mut searched = Vec::from_iter(dirs.iter().copied().filter(is_mounted));
+
+    let mut libraries =
+        BTreeMap::from_iter(all.iter().flat_map(|edits| &edits.libraries).map(|it| (it.clone(), it.clone())));
+    for link in &spec.devices.links {
+        let file = resolve(link, &spec.devices.links);
+        if libraries.contains_key(&file) && dirs.iter().any(|dir| link.path.parent() == Some(Path::new(dir)))
+        {
+            libraries.insert(link.path.clone(), file);
+        }
+    }
+    if libraries.is_empty() {
+        return searched;
+    }
+    if let Some(image) = &mut spec.image
+        && let Some(cache) = image.files.iter_mut().find(|it| it.path == linker_cache::PATH)
+        && let Some(merged) =
+            linker_cache::with_libraries(&cache.content, libraries.keys().map(PathBuf::as_path))
+    {
+        cache.content = merged;
+        let content = (dirs.join("\n") + "\n").into_bytes();
+        image.files.push(File { path: LINKER_CONFIG.into(), content, mode: 0o644, owner: Some((0, 0)) });
+    } else {
+        let link = |(path, target): (PathBuf, _)| {
+            Some(RootLink { path: Path::new(LIBRARY_LINKS).join(path.file_name()?), target })
+        };
+        spec.devices.links.extend(libraries.into_iter().filter_map(link));
+        searched.push(LIBRARY_LINKS);
+    }
+    searched
 }
 
 /// Where a link leads through the other links, by their text alone.

@@ -221,6 +221,10 @@ fn hook(hook: &RawHook, skip_hooks: &[String], edits: &mut Edits) -> Result<(), 
     match name {
         _ if SKIPPED_HOOKS.contains(&name)
             || skip_hooks.iter().any(|skip| skip == name || skip == program) => {}
+        // A container's directories in /dev have this mode anyway.
+        "chmod"
+            if values(args, "--mode") == ["755"]
+                && values(args, "--path").iter().all(|it| it.starts_with("/dev/")) => {}
         "create-symlinks" => {
             for link in values(args, "--link") {
                 let (target, path) =

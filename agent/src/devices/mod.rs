@@ -3,6 +3,9 @@
 mod apply;
 mod cdi;
 mod check;
+mod files;
+mod gang;
+pub(crate) mod linker_cache;
 mod scan;
 mod settings;
 #[cfg(test)]

@@ -18,6 +18,7 @@ use super::settings::{Offer, Settings};
 use crate::core::{Device, Edits, Inventory, Pool};
 
 const SPEC_BYTES_MAX: u64 = 1 << 20;
+const VANISHED_MAX: usize = 1_024;
 const PCI_DEVICES: &str = "/sys/bus/pci/devices";
 /// In the work directory.
 const REPORTS_FILE: &str = "device-check.json";
@@ -40,7 +41,7 @@ pub(crate) struct Scanner {
     pub(super) settings: Settings,
     reserved_for: Option<Role>,
     parsed: BTreeMap<PathBuf, Parsed>,
-    /// Of the last check that succeeded.
+    /// Of the last check that succeeded, followed by those that it no longer lists.
     reports: Vec<Report>,
     reports_file: PathBuf,
     check_failure: Option<String>,
@@ -55,7 +56,11 @@ impl Scanner {
 
     pub(super) fn on_check(&mut self, result: Checked) {
         match result {
-            Ok(reports) => {
+            Ok(mut reports) => {
+                // A device that has fallen off the bus is no longer listed.
+                let listed = BTreeSet::from_iter(reports.iter().map(|it| it.name.clone()));
+                let vanished = self.reports.iter().filter(|it| !listed.contains(&it.name)).take(VANISHED_MAX);
+                reports.extend(vanished.map(|it| Report { healthy: false, ..it.clone() }));
                 if reports != self.reports
                     && let Err(error) = check::save(&self.reports_file, &reports)
                 {
@@ -124,7 +129,7 @@ impl Scanner {
                 });
                 self.parsed.entry(path.clone()).or_insert(parsed).devices.clone()
             });
-            match devices {
+            match devices.map(super::files::inspect) {
                 Ok(devices) => {
                     found.retain(|old| !devices.iter().any(|new| replaces(new, &old.device)));
                     found.extend(devices.into_iter().map(|device| Found { device, spec: path.clone() }));
@@ -146,7 +151,7 @@ impl Scanner {
         let name = described.name().to_owned();
         let edits = usable(found).and_then(|edits| match report {
             Some(Report { healthy: false, .. }) => Err(format!(
-                "{}={name} is not offered: the device check reports it as unhealthy",
+                "{}={name} is not offered: the device check reports it as unhealthy, or no longer lists it",
                 described.kind
             )),
             _ => Ok(edits),

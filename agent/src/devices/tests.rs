@@ -178,7 +178,7 @@ fn the_check_sets_health_and_attributes_and_a_failed_one_changes_nothing() {
     node.scanner.on_check(check::parse((line("0", true, "A100") + &line("1", true, "T4")).as_bytes()));
     assert!(node.scanner.scan().attributes.is_empty());
 
-    node.scanner.on_check(check::parse(line("0", false, "").as_bytes()));
+    node.scanner.on_check(check::parse((line("0", false, "") + &line("1", true, "T4")).as_bytes()));
     node.scanner.on_check(check::parse(b"Unable to determine the device handle"));
     let (usable, problems) = node.scan("gpus");
     assert_eq!(usable, UUIDS[1..]);
@@ -214,6 +214,42 @@ async fn a_check_that_hangs_floods_or_fails_is_reported() {
     }
     let reports = check::run(r#"echo '{"name":"0","healthy":true}'"#, long, &mut None).await;
     assert_eq!(reports.map(|reports| reports.len()), Ok(1));
+}
+
+#[test]
+fn a_stopped_daemons_socket_and_the_mode_of_a_directory_withhold_nothing() {
+    let mut node = Node::new(&["cards=a.b/c"], &[]);
+    let edits = json!({
+        "mounts": [{"hostPath": "/mnt/driver/run/socket", "containerPath": "/run/daemon/socket"}],
+        "hooks": [{"path": "/bin/hook", "args": ["hook", "chmod", "--mode", "755", "--path", "/dev/dri"]}],
+    });
+    node.write("etc/other.json", &spec(&[("x", "a")], &edits));
+    for mounts in [0, 1] {
+        assert_eq!(node.scan("cards").0, ["x"]);
+        assert_eq!(node.scanner.scan().pools["cards"].devices[0].edits[0].mounts.len(), mounts);
+        node.write("run/socket", "");
+    }
+}
+
+#[tokio::test]
+async fn with_the_example_check_a_lost_gpu_is_withheld_until_it_returns() {
+    let mut node = Node::new(&[], &[]);
+    node.write("usr/bin/nvidia-smi", r#"#!/bin/sh
+[ "$1" != -L ] || for it in $ALIVE; do printf 'GPU 0: A100 (UUID: %s)\n  MIG 1g.5gb Device 0: (UUID: MIG-%s)\n' $it ${it#GPU-}; done
+[ -n "$4" ] || [ $(echo $ALIVE | wc -w) = 2 ] || { echo Unable to determine the device handle; exit 15; }
+[ "$1" = -L ] || for it in ${4:-$ALIVE}; do echo "$it, A100, 40960, 00000000:3B:00.0, 0"; done"#);
+    fs::set_permissions(node.path("usr/bin/nvidia-smi"), fs::Permissions::from_mode(0o755)).unwrap();
+    for alive in [&UUIDS[..], &UUIDS[1..], &[], &UUIDS[..]] {
+        let (bin, script) = (node.path("usr/bin"), include_str!("../../../deploy/nvidia-check.sh"));
+        let command = format!("export ALIVE='{}' PATH={}:$PATH\n{script}", alive.join(" "), bin.display());
+        let reports = check::run(&command, Duration::from_secs(120), &mut None).await.unwrap();
+        assert_eq!(
+            reports.iter().filter(|it| it.healthy && it.name.starts_with("MIG-")).count(),
+            alive.len()
+        );
+        node.scanner.on_check(Ok(reports));
+        assert_eq!(node.scan("gpus").0, alive);
+    }
 }
 
 #[test]

@@ -9,10 +9,12 @@ use proffer_types::container::{Container, File, Network, UserNamespace, VolumeSo
 use proffer_types::discovery;
 use proffer_types::limits::VOLUMES_MAX;
 use proffer_types::record::LaunchOrder;
+use proffer_types::resources::ScalarKind;
 use proffer_types::volume::VolumeName;
 
 use super::names::{HOSTS, Names, RESOLVER, host_name, system_file};
 use super::{Unmade, hosts};
+use crate::devices::linker_cache;
 
 /// Of the paths of an image's working directory and volumes together. Other launches wait while they are made.
 pub(super) const DIRS_BYTES_MAX: usize = 8 << 10;
@@ -47,6 +49,11 @@ fn own_names(order: &LaunchOrder) -> String {
         .collect()
 }
 
+/// Whether a launch gets a copy of its image's linker cache, for the libraries of a GPU's driver.
+pub(super) fn needs_linker_cache(order: &LaunchOrder) -> bool {
+    order.resources.scalar(ScalarKind::Gpus) > 0
+}
+
 impl OfImage {
     /// Reads what the image says where the task is silent. Reads files, and blocks.
     pub(super) fn read(order: &LaunchOrder, image: &Image, names: &Names) -> Result<Self, Unmade> {
@@ -68,6 +75,13 @@ impl OfImage {
         let is_usual = |file: &File| asked.hostname.is_empty() && !(has_address && file.path == HOSTS);
         let (usual, mut files): (Vec<File>, Vec<File>) = files.partition(is_usual);
         files.extend(own);
+        if needs_linker_cache(order) && !is_own(linker_cache::PATH) {
+            // Without a cache, the driver's libraries are found through a variable.
+            let cache = image.read(Path::new(linker_cache::PATH)).ok().filter(|it| !it.is_empty());
+            files.extend(
+                cache.map(|content| File { content, ..system_file(linker_cache::PATH, String::new()) }),
+            );
+        }
         let has_signal = asked.stop_signal == 0 && !image.config.stop_signal.is_empty();
         let has_own_directory = asked.working_directory.starts_with('/');
         let working = if has_own_directory { &asked.working_directory } else { &process.working_dir };

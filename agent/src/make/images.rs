@@ -94,7 +94,10 @@ impl Images {
             resolved(order.launch, &name, digest, news);
         }
         // After it is held, so that nobody removes it.
-        let image = store.image(digest).filter(Image::is_read)?;
+        let image = store
+            .image(digest)
+            .filter(Image::is_read)
+            .filter(|_| !super::compose::needs_linker_cache(order))?;
         // Whatever is wrong with it is found again, and told.
         let names = self.discovery.names().unwrap_or_default();
         OfImage::read(order, &image, &names).ok().map(|image| Made::Image(Box::new(image)))

@@ -77,12 +77,16 @@ impl Image {
         if let Some(text) = self.texts.get(path) {
             return Ok(text);
         }
-        let text = self.read(path)?.into();
+        let text = String::from_utf8_lossy(&self.read(path)?).into();
         self.texts.keep(path, &text);
         Ok(text)
     }
 
-    fn read(&self, path: &Path) -> Result<String, Error> {
+    /// As [`text`](Self::text), for any bytes, and always from the disk.
+    ///
+    /// # Errors
+    /// As those of [`text`](Self::text).
+    pub fn read(&self, path: &Path) -> Result<Vec<u8>, Error> {
         let mut text = Vec::new();
         if let Some(file) = Merged::open(&self.layers)?.file(path)? {
             let read = file.take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut text);
@@ -92,6 +96,6 @@ impl Image {
             let why = format!("its {} is longer than 4 MiB", path.display());
             return Err(Error::document(&self.digest.to_string(), why));
         }
-        Ok(String::from_utf8_lossy(&text).into_owned())
+        Ok(text)
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn tree(
     ids: Option<u32>,
 ) -> Result<Option<OwnedFd>, Error> {
     let unconfined = spec.privileges.unconfined;
-    if nodes.is_empty() && !unconfined {
+    if nodes.is_empty() && !unconfined && !spec.devices.links.iter().any(is_in_dev) {
         return Ok(None);
     }
     let mut links: Vec<RootLink> =
