@@ -19,7 +19,7 @@ use std::time::Duration;
 use proffer_client::{access, admin};
 use proffer_containerizer::{ContainerSpec, DiskRule, NamedAddress, RoleDir, Secret, Volume, VolumeFiles};
 use proffer_types::limits::VOLUMES_MAX;
-use proffer_types::record::LaunchOrder;
+use proffer_types::record::{Assignment, LaunchOrder};
 use proffer_types::volume::VolumeName;
 use proffer_types::{LaunchId, Reason};
 use tokio::sync::mpsc;
@@ -333,6 +333,7 @@ impl Makers {
         let unattached = || NamedAddress {
             address: networks::assigned(order).unwrap_or(std::net::Ipv4Addr::UNSPECIFIED),
             namespace: None,
+            dns: None,
         };
         spec.named = order.spec.membership.as_ref().map(|_| things.named.clone().unwrap_or_else(unattached));
         let (files, variables) =
@@ -356,6 +357,10 @@ impl Makers {
         spec.mounted = others;
         if let Some(image) = &things.image {
             spec = image.complete(order, spec, in_root);
+        }
+        if let Some(NamedAddress { address, dns: Some(dns), .. }) = &things.named {
+            spec.env.push(Assignment::address_variable(*address));
+            names::apply_network_dns(order, dns, &mut spec);
         }
         for Secret { file: variable, value } in variables {
             spec.env.retain(|(name, _)| name != variable);

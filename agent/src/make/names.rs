@@ -158,6 +158,22 @@ impl Names {
     }
 }
 
+/// Puts the settings of a CNI network into a container's resolv.conf. The task's own take precedence.
+pub(super) fn apply_network_dns(
+    order: &LaunchOrder,
+    dns: &proffer_types::record::NetworkOptions,
+    spec: &mut proffer_containerizer::ContainerSpec,
+) {
+    if order.spec.container.files.iter().any(|file| file.path == RESOLVER) {
+        return;
+    }
+    let of_image = spec.image.iter_mut().flat_map(|image| image.usual.iter_mut().chain(&mut image.files));
+    for file in of_image.chain(&mut spec.node_files).filter(|file| file.path == RESOLVER) {
+        let of_network = customized(String::from_utf8_lossy(&file.content).into_owned(), Some(dns), true);
+        file.content = customized(of_network, order.spec.options.network.as_deref(), true).into_bytes();
+    }
+}
+
 /// A resolv.conf with a task's own settings. Without `with_servers`, the agent's DNS server forwards to those of the task.
 fn customized(
     resolver: String,

@@ -152,7 +152,7 @@ impl Networks {
             installed.is_ready(network, *address, &order.spec)
                 && installed.obstacle(network, &order.spec).is_none()
         })?;
-        Some(NamedAddress { address, namespace: None })
+        Some(NamedAddress { address, namespace: None, dns: None })
     }
 
     /// Waits until a launch's network is ready for it.
@@ -184,7 +184,7 @@ impl Networks {
             };
             let installed = installed.wait_for(|installed| installed.is_ready(network, address, &spec)).await;
             match installed.map_err(|_| unassigned())?.obstacle(network, &spec) {
-                None => Ok(NamedAddress { address, namespace: None }),
+                None => Ok(NamedAddress { address, namespace: None, dns: None }),
                 Some(obstacle) => Err(obstacle),
             }
         }

@@ -35,8 +35,8 @@ async fn plugins_connect_tasks_and_keep_no_address_after_faults() {
     fs::set_permissions(plugins.join("slow"), fs::Permissions::from_mode(0o755)).expect("ours");
     for (number, name, more) in [(1, "site", None), (2, "stuck", Some(json!({"type": "slow"})))] {
         let ipam = json!({"type": "host-local", "subnet": format!("10.88.{number}.0/24"), "dataDir": leases});
-        let bridge =
-            json!({"type": "bridge", "bridge": format!("cni{number}"), "isGateway": true, "ipam": ipam});
+        let dns = json!({"nameservers": ["10.88.1.53"], "domain": "site.test"});
+        let bridge = json!({"type": "bridge", "bridge": format!("cni{number}"), "isGateway": true, "ipam": ipam, "dns": dns});
         let config = json!({"cniVersion": "1.0.0", "name": name, "plugins": Vec::from_iter([bridge].into_iter().chain(more))});
         fs::write(configs.join(format!("{name}.conflist")), config.to_string()).expect("a file");
     }
@@ -60,6 +60,9 @@ async fn plugins_connect_tasks_and_keep_no_address_after_faults() {
         Host::run(&cluster, "one", 0, "--network site").await,
         Host::run(&cluster, "two", 0, "--network site").await,
     ];
+    assert_eq!(good(cli(&cluster, "exec one -- printenv PROFFER_IP").await).trim(), one.address.to_string());
+    let resolver = good(cli(&cluster, "exec one -- grep ^[ns] /etc/resolv.conf").await);
+    assert_eq!(resolver, "nameserver 10.88.1.53\nsearch site.test\n");
     let server = two.serve(80);
     assert_eq!(one.connect(server).await.1, one.address);
     let is_reported = async || {

@@ -102,7 +102,11 @@ impl Attachment {
         };
         let address = config::address(&result)
             .ok_or_else(|| io::Error::other("the plugins assigned no IPv4 address"))?;
-        Ok(NamedAddress { address, namespace: Some(self.namespace.clone()) })
+        Ok(NamedAddress {
+            address,
+            namespace: Some(self.namespace.clone()),
+            dns: Some(config::dns(&result).into()),
+        })
     }
 
     fn pin(&self) -> io::Result<()> {

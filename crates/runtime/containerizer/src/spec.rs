@@ -238,6 +238,8 @@ pub struct NamedAddress {
     pub address: std::net::Ipv4Addr,
     /// The network namespace that CNI plugins have connected; `None` on the overlay.
     pub namespace: Option<PathBuf>,
+    /// The resolver's settings that those plugins have returned.
+    pub dns: Option<Box<proffer_types::record::NetworkOptions>>,
 }
 
 impl ContainerSpec {

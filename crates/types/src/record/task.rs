@@ -151,6 +151,11 @@ impl Assignment {
         if let Link::Overlay(address) = self.link { Some(address) } else { None }
     }
 
+    /// The variable for an address that CNI plugins have chosen.
+    pub fn address_variable(address: Ipv4Addr) -> (String, String) {
+        (ADDRESS_VARIABLE.to_owned(), address.to_string())
+    }
+
     /// Sets the variables that tell the task about its assignment, in place of any that its framework gave.
     pub fn export(&self, env: &mut BTreeMap<String, String>) {
         env.insert(ID_VARIABLE.to_owned(), self.network.to_string());

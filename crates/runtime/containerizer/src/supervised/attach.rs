@@ -202,7 +202,7 @@ impl Attachments {
             Network::Host => Ok(None),
             Network::None => loopback_network().map(|network| Some((network, None))).map_err(root_error),
             Network::Bridge => {
-                if let Some(NamedAddress { address, namespace: Some(path) }) = &spec.named {
+                if let Some(NamedAddress { address, namespace: Some(path), .. }) = &spec.named {
                     let failed = |source| Error::Path {
                         operation: "open network namespace",
                         path: path.clone(),
