@@ -223,9 +223,65 @@ async fn nvidias_spec_gives_a_task_one_gpu_and_its_libraries() {
     let links = format!(
         "{nodes}; [ -L /usr/lib64/libcuda.so.1 ]; [ -s /usr/lib64/libcuda.so ]; echo $NVIDIA_VISIBLE_DEVICES $LD_LIBRARY_PATH"
     );
-    assert_eq!(good(script(&cluster, &format!("{run} --gpus 1"), &links).await), "void /own:/usr/lib64\n");
+    assert_eq!(
+        good(script(&cluster, &format!("{run} --gpus 1"), &links).await),
+        "void /own:/dev/proffer-libraries\n"
+    );
     assert_eq!(fs::read_dir(dir.path().join("outside")).expect("a directory").count(), 0);
     good(script(&cluster, &run, "! ls /dev/nvidia*").await);
+    ran_on();
+}
+
+/// A driver with a library in /usr/lib/driver, and two images with a program that prints where its libraries are from.
+const LIBRARIES: &str = r#"
+library() { mkdir -p ${1%/*}; echo "const char *$2(void) { return \"$3\"; }" | cc -shared -fPIC -x c - -Wl,-soname,lib$2.so.1 -o $1; }
+library ./libcuda.so.570 cuda driver; mknod gpu0 c 1 5; mknod gpu1 c 1 5
+library root/opt/libnccl.so.1 nccl bundled; library root/usr/lib/driver/libnccl.so.1 nccl system
+library root/usr/local/lib/libblas.so.1 blas local
+echo 'int printf(const char *, ...); char *cuda(), *nccl(), *blas(); int main() { printf("%s %s %s\n", cuda(), nccl(), blas()); }' |
+    cc -x c - -x none libcuda.so.570 root/opt/*.1 root/usr/local/lib/*.1 -Wl,--enable-new-dtags,-rpath,/opt -o root/show
+cp -L --parents $(ldd /bin/true | grep -o '/[^ ]*') root
+tar -cf plain.tar -C root .
+mkdir root/etc; echo /usr/local/lib >root/etc/ld.so.conf; /sbin/ldconfig -r root
+tar -cf cached.tar -C root ."#;
+
+#[tokio::test]
+async fn a_drivers_libraries_open_by_their_soname_and_displace_no_others() {
+    if !is_root("a_drivers_libraries_open_by_their_soname_and_displace_no_others") {
+        return;
+    }
+    let dir = directory();
+    sh(dir.path(), LIBRARIES);
+    let path = |name: &str| dir.path().join(name);
+    let gpu = |name| json!({"name": name, "containerEdits": {"deviceNodes": [{"path": format!("/dev/{name}"), "hostPath": path(name)}]}});
+    let spec = json!({
+        "cdiVersion": "0.5.0", "kind": "nvidia.com/gpu", "devices": [gpu("gpu0"), gpu("gpu1")],
+        "containerEdits": {
+            "mounts": [{"hostPath": path("libcuda.so.570"), "containerPath": "/usr/lib/driver/libcuda.so.570"}],
+            "hooks": [{"path": "/hook", "args": ["hook", "update-ldcache", "--folder", "/usr/lib/driver"]}],
+        },
+    });
+    write_spec(&path("nvidia.json"), &spec.to_string());
+    let image = |name: &'static str, env: &[&str]| {
+        Parts::new(name, vec![fs::read(path(&format!("{name}.tar"))).expect("a layer")], json!({"Env": env}))
+    };
+    let registry =
+        Registry::serving(&[image("plain", &["LD_LIBRARY_PATH=/usr/local/lib"]), image("cached", &[])]).await;
+    let mut cluster = prepare();
+    cluster.agents[0].flag("--cdi-dirs", dir.path().to_str().expect("a text"));
+    cluster.agents[0].flag("--hostname", "gpu-node");
+    let cluster = cluster.started().await;
+    agent_has(&cluster, 2, "").await;
+    let list = good(cluster.run(LIMIT, &["agent", "list"]).await);
+    assert!(list.contains("GPUS\n") && list.ends_with(" 0/2\n"), "{list}");
+    good(cluster.run(LIMIT, &["agent", "explain", "gpu-node"]).await);
+    for name in ["lib/plain:1", "lib/cached:1"] {
+        let run =
+            ["run", "--gpus", "1", "--env", "LD_DEBUG=libs", "--image", &registry.image(name), "--", "/show"];
+        let ran = cluster.run(LIMIT, &run).await;
+        assert_eq!(ran.stderr.contains("(LD_LIBRARY_PATH)"), name == "lib/plain:1", "{ran:?}");
+        assert_eq!(good(ran), "driver bundled local\n");
+    }
     ran_on();
 }
 

@@ -104,6 +104,13 @@ pub(crate) async fn agent(cluster: &Cluster, given: &str, how: Use) -> Result<Ag
     let cell = cluster.cell();
     let ids: Vec<(String, &str)> = all.iter().map(|row| (row.id.text(cell), row.hostname.as_str())).collect();
     const LIST: &str = "proffer agent list";
+    // A host name that is also a number could be meant for an agent that was removed.
+    let may_be_id = id.is_some() || ids.iter().any(|(id, _)| id.rsplit('_').next() == Some(given));
+    match &Vec::from_iter(all.iter().filter(|row| !may_be_id && row.hostname == given))[..] {
+        [] => {}
+        [row] => return Ok(row.id),
+        rows => return Err(several("agent", given, rows.iter().map(|row| row.id.text(cell)).collect())),
+    }
     let at = pick("agent", given, &ids, how, LIST)?;
     if how == Use::Change {
         return Err(none("agent", given, Some(&ids[at].0), LIST));

@@ -16,13 +16,13 @@ pub(crate) enum AgentVerb {
     List,
     /// Show one agent.
     Show {
-        /// Its id; may be shortened.
+        /// Its host name or its id, which may be shortened.
         #[arg(value_parser = parse::id)]
         agent: String,
     },
     /// Explain which frameworks are offered an agent's resources, or why none is.
     Explain {
-        /// Its id; may be shortened.
+        /// Its host name or its id, which may be shortened.
         #[arg(value_parser = parse::id)]
         agent: String,
     },
@@ -35,13 +35,13 @@ pub(crate) enum AgentVerb {
     Drain(DrainArgs),
     /// Stop scheduling tasks on an agent. Its tasks keep running.
     Deactivate {
-        /// Its id; may be shortened to its number.
+        /// Its host name or its id, which may be shortened to its number.
         #[arg(value_parser = parse::id)]
         agent: String,
     },
     /// Resume scheduling on an agent after `deactivate` or `drain`; cancels a drain in progress.
     Reactivate {
-        /// Its id; may be shortened to its number.
+        /// Its host name or its id, which may be shortened to its number.
         #[arg(value_parser = parse::id)]
         agent: String,
         /// Also cancel scheduled maintenance windows.
@@ -52,7 +52,7 @@ pub(crate) enum AgentVerb {
     ///
     /// Without this, an agent is removed after 14 days out of contact, unless it has persistent volumes.
     Gone {
-        /// Its id; may be shortened to its number.
+        /// Its host name or its id, which may be shortened to its number.
         #[arg(value_parser = parse::id)]
         agent: String,
         /// Remove it even if tasks may still run there, and do not ask about its volumes.
@@ -95,7 +95,7 @@ impl TypedValueParser for DeadlineParser {
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct DrainArgs {
-    /// Its id; may be shortened to its number.
+    /// Its host name or its id, which may be shortened to its number.
     #[arg(value_parser = parse::id)]
     pub(crate) agent: String,
     /// Time allowed for its tasks to stop. With `--at`: how long before that time the drain starts. Unless you set

@@ -52,6 +52,10 @@ pub(crate) trait Record: Serialize {
     fn extra(&self) -> String {
         String::new()
     }
+    /// The titles and values of all such columns.
+    fn extras(&self) -> Vec<(&'static str, String)> {
+        vec![(Self::EXTRA, self.extra())]
+    }
     /// Its id, for `--quiet`.
     fn id(&self) -> String;
     /// Its row, one cell per column, free of control characters. `now_ms` is the wall clock.
@@ -159,12 +163,20 @@ impl Out {
             Format::Table if self.quiet => {
                 rows.iter().map(|row| format!("{}\n", text::clean(&row.id()))).collect()
             }
-            Format::Table if rows.iter().any(|row| !row.extra().is_empty()) => {
-                let row = |row: &R| [row.row(now_ms), vec![text::or_dash(row.extra()).into()]].concat();
-                self.table(&[R::COLUMNS, &[R::EXTRA]].concat(), R::OPTIONAL, rows.iter().map(row).collect())
-            }
             Format::Table => {
-                self.table(R::COLUMNS, R::OPTIONAL, rows.iter().map(|row| row.row(now_ms)).collect())
+                let extras = Vec::from_iter(rows.iter().map(R::extras));
+                let (mut titles, mut cells) =
+                    (R::COLUMNS.to_vec(), Vec::from_iter(rows.iter().map(|row| row.row(now_ms))));
+                for (at, (title, _)) in extras.first().into_iter().flatten().enumerate() {
+                    if extras.iter().any(|row| !row[at].1.is_empty()) {
+                        titles.push(title);
+                        cells
+                            .iter_mut()
+                            .zip(&extras)
+                            .for_each(|(row, more)| row.push(text::or_dash(more[at].1.clone()).into()));
+                    }
+                }
+                self.table(&titles, R::OPTIONAL, cells)
             }
         }
     }

@@ -3,6 +3,7 @@
 use comfy_table::Color;
 use proffer_records::{Agent, Executor, Framework, Image, Master, Offer, Task};
 use proffer_types::TaskState;
+use proffer_types::resources::{ScalarKind, milli};
 use proffer_types::states::{FrameworkPhase, MaintenanceState, MasterRole, Reachability};
 use serde_json::Value;
 
@@ -161,10 +162,14 @@ impl Record for Agent {
         &["AGENT", "HOST", "STATE", "CONNECTED", "TASKS", "CPUS", "MEM", "ISOLATION", "AGE", "ADDRESS"];
     const OPTIONAL: &'static [&'static str] =
         &["ISOLATION", "AGE", "CONNECTED", "ADDRESS", "TASKS", "MEM", "CPUS"];
-    const EXTRA: &'static str = "RESERVED FOR";
 
-    fn extra(&self) -> String {
-        text::clean(&self.reserved.keys().map(String::as_str).collect::<Vec<_>>().join(","))
+    fn extras(&self) -> Vec<(&'static str, String)> {
+        let gpus = match [&self.row.used, &self.row.total].map(|it| it.scalar(ScalarKind::Gpus)) {
+            [0, 0] => String::new(),
+            amounts => amounts.map(milli).join("/"),
+        };
+        let roles = Vec::from_iter(self.reserved.keys().map(String::as_str));
+        vec![("RESERVED FOR", text::clean(&roles.join(","))), ("GPUS", gpus)]
     }
 
     fn id(&self) -> String {
