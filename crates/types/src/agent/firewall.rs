@@ -54,7 +54,7 @@ impl Chain {
                 "run `firewall-cmd --permanent --zone=trusted --add-interface=proffer-+ && firewall-cmd --reload` \
                  (without firewall-cmd: {nft})"
             ),
-            "ufw" => "run `ufw route allow in on proffer-+ && ufw route allow out on proffer-+`".to_owned(),
+            "ufw" => "run `ufw allow in on proffer-+ to 127.64.0.0/10 && ufw route allow in on proffer-+ && ufw route allow out on proffer-+`".to_owned(),
             "docker" => iptables("DOCKER-USER"),
             "iptables" => iptables(name),
             _ => format!(
