@@ -37,7 +37,7 @@ pub(crate) struct RunSpec {
     pub(crate) cpus: Decimal,
     pub(crate) mem: Decimal,
     disk: Decimal,
-    gpus: u32,
+    pub(crate) gpus: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
     cmd: Option<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]

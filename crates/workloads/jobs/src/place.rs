@@ -259,8 +259,11 @@ fn variables(
     let defaults =
         conventional.into_iter().flat_map(|(names, value)| names.map(|name| (name, value.clone())));
     let own = &want.definition.job.run.env;
+    let processes = want.definition.job.run.gpus.max(1);
     env.extend(
-        defaults.chain([("PET_NPROC_PER_NODE", "1".into())]).filter(|(name, _)| !own.contains_key(*name)),
+        defaults
+            .chain([("PET_NPROC_PER_NODE", processes.to_string())])
+            .filter(|(name, _)| !own.contains_key(*name)),
     );
     env
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proffer_types::{Role, TaskState};
 use serde_json::json;
 
-use super::{World, job};
+use super::{World, agent, job, port_ranges, quantities, unreserved};
 use crate::limits;
 use crate::status::Status;
 
@@ -142,5 +142,19 @@ fn a_run_from_a_backup_gets_no_new_task() {
         world.jobs.after_restore(world.now);
         world.run_for(10);
         assert_eq!((world.started.len(), world.runs("a").runs[0].status), (tasks, status));
+    }
+}
+
+#[test]
+fn torchrun_starts_a_process_for_each_gpu() {
+    for (gpus, processes) in [(0, "1"), (2, "2")] {
+        let mut world = World::new(0);
+        let total = quantities([2_000, 1 << 30, 0, 4_000]).with_ports(port_ranges(31000..=31099));
+        world.masters.join(agent(1, unreserved(total)));
+        let more = json!({"run": {"cmd": "9", "gpus": gpus}, "labels": {"PROFFER_GANG": "2"}});
+        world.define(&job("a", "9", &more)).unwrap();
+        world.start("a");
+        world.settle();
+        assert_eq!(world.started[1].env["PET_NPROC_PER_NODE"], processes);
     }
 }
