@@ -64,7 +64,10 @@ impl OfImage {
             user: Some(order.spec.user.clone()).filter(|user| !user.is_empty()),
             ..Overrides::default()
         })?;
-        let user = image.user(&process.user)?;
+        let mut user = image.user(&process.user)?;
+        for group in &order.spec.options.groups {
+            user.groups.push(image.user(&format!(":{group}"))?.gid);
+        }
         let own = asked.files.iter().filter(|file| file.path.starts_with('/')).cloned();
         let is_own = |path: &str| asked.files.iter().any(|file| file.path == path);
         let host = &host_name(&asked.hostname);

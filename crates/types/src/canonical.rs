@@ -411,6 +411,9 @@ impl Canonical for TaskSpec {
         if self.lifetime != crate::record::Lifetime::Unknown {
             (154u8, self.lifetime as u8).encode(out);
         }
+        if !self.options.groups.is_empty() {
+            (155u8, &self.options.groups).encode(out);
+        }
     }
 }
 

@@ -61,7 +61,7 @@ pub const NAMED_NETWORKS: &str = "named_networks";
 pub const HOST_ACCESS: &str = "host_access";
 /// Back-pressure on executors whose statuses the masters do not confirm.
 pub const STATUS_BACKLOG: &str = "status_backlog";
-/// A read-only root, mount options, extra hosts and sysctls; also uploads to volumes, and reading an image's configuration.
+/// A read-only root, mount options, extra hosts, added groups and sysctls; also uploads to volumes, and reading an image's configuration.
 pub const RUN_OPTIONS: &str = "run_options";
 /// Its edge proxy may listen on any port that is not offered to tasks.
 pub const EDGE_ANY_PORT: &str = "edge_any_port";

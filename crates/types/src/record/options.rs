@@ -40,6 +40,7 @@ pub struct RunOptions {
     pub architecture: String,
     pub tolerated_failures: u32,
     pub network: Option<Box<super::NetworkOptions>>,
+    pub groups: Vec<String>,
 }
 
 /// `common.proto` documents the fields.
@@ -81,6 +82,12 @@ impl RunOptions {
             if !is_name || (address != HOST_GATEWAY && address.parse::<IpAddr>().is_err()) {
                 return Err(format!("an extra host needs a host name, and an IP address or {HOST_GATEWAY}"));
             }
+        }
+        let is_group = |name: &String| {
+            (1..=255).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_graphic() && c != b':')
+        };
+        if self.groups.len() > ENTRIES_MAX || !self.groups.iter().all(is_group) {
+            return Err(format!("at most {ENTRIES_MAX} groups can be added, each a name or a number"));
         }
         for (name, value) in &self.sysctls {
             if !SYSCTLS.contains(&name.as_str()) {

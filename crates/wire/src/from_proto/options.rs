@@ -18,6 +18,7 @@ pub(super) fn run_options(
         architecture,
         tolerated_failures,
         network,
+        groups,
     } = given.unwrap_or_default();
     let mount = |pb::MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }| MountOptions {
         subpath,
@@ -35,6 +36,7 @@ pub(super) fn run_options(
         architecture,
         tolerated_failures,
         network: network_options(network, at, problems)?,
+        groups,
     };
     match options.check() {
         Ok(()) => Some(options),

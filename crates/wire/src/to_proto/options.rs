@@ -13,6 +13,7 @@ pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
         architecture,
         tolerated_failures,
         network,
+        groups,
     } = (*options != RunOptions::default()).then(|| options.clone())?;
     let mount = |MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }| pb::MountOptions {
         subpath,
@@ -30,6 +31,7 @@ pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
         architecture,
         tolerated_failures,
         network: network.as_deref().map(network_options),
+        groups,
     })
 }
 

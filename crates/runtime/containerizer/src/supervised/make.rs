@@ -162,6 +162,7 @@ impl Machine {
                 found
             }
         };
+        let account = super::user::check_added_groups(spec, ids.is_some()).and(account);
         let mut account = account.map_err(|why| Unfit {
             reason: Reason::UserRefused,
             message: why.to_string(),

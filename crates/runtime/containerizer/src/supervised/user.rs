@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use nix::unistd::{Group, Uid, User};
 
-use crate::Users;
+use crate::{ContainerSpec, Users};
 
 /// A user as the kernel knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +39,8 @@ pub(crate) enum Refused {
          group. An image's files with higher owners belong to 65534:65534"
     )]
     TooHigh(u32, u32),
+    #[error("groups can be added only with an image, and in a user namespace or a privileged task")]
+    AddedGroups,
 }
 
 impl Account {
@@ -89,6 +91,18 @@ fn account(name: &str, allowed: &BTreeSet<String>) -> Result<Account, Refused> {
         return Err(Refused::NotOwn(shown.to_owned()));
     }
     Ok(account)
+}
+
+/// Checks the groups that a task adds. Those of the node are privileges, as in [`account`].
+pub(crate) fn check_added_groups(spec: &ContainerSpec, private: bool) -> Result<(), Refused> {
+    match &spec.image {
+        _ if spec.options.groups.is_empty() => Ok(()),
+        Some(image) if private => {
+            image.groups.iter().try_for_each(|gid| Account::private(image.uid, *gid).map(drop))
+        }
+        Some(_) if spec.privileges.is_elevated() => Ok(()),
+        _ => Err(Refused::AddedGroups),
+    }
 }
 
 /// The account of an elevated task without an image, to which `--task-users` does not apply. It is never cached, or other
