@@ -172,7 +172,9 @@ impl Machine {
         if is_edge {
             account.gid = crate::overlay::EDGE_GROUP;
         }
-        if spec.privileges.has_capabilities() && account.uid != 0 {
+        // As in Docker, another user of a privileged image has the devices and no filter, but no capabilities.
+        let is_privileged_image = spec.privileges.unconfined && spec.image.is_some();
+        if spec.privileges.has_capabilities() && account.uid != 0 && !is_privileged_image {
             let message = format!(
                 "only root has capabilities, but the task would run as user {}: set its user to root",
                 account.uid
