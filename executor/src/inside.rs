@@ -184,6 +184,17 @@ impl Supervisor {
             if launcher::reap_dropped() {
                 self.reap_at.get_or_insert(now + REAP_AGAIN);
             }
+            self.release_tracees();
+        }
+    }
+
+    pub(crate) fn release_tracees(&mut self) {
+        let is_owned = |pid| {
+            self.inside.values().any(|inside| inside.joined.pid() == pid)
+                || self.launches.values().flat_map(|launch| &launch.container).any(|it| it.pid() == pid)
+        };
+        if launcher::release_tracees(is_owned) {
+            self.reap_at.get_or_insert_with(|| Instant::now() + REAP_AGAIN);
         }
     }
 

@@ -7,6 +7,8 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
+use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signalfd::{SfdFlags, SignalFd};
 use proffer_launcher::seqpacket::{self, Receiver};
 use proffer_launcher::{self as launcher, Template, proc};
 use proffer_wire::supervisor::v1::to_agent::Message;
@@ -38,6 +40,8 @@ pub struct Supervisor {
     build: String,
     pub(crate) poller: Poller,
     listener: OwnedFd,
+    /// Only for traced threads. Exits are reported by pidfds.
+    child_signals: SignalFd,
     receiver: Receiver,
     /// By the number in their epoll tokens. At most one has been welcomed: the current agent's.
     pub(crate) connections: BTreeMap<u64, Connection>,
@@ -90,6 +94,8 @@ impl Supervisor {
         logs.start_pump(&poller).map_err(Error::system("start the log pump"))?;
         let listener = seqpacket::listen(&config.socket).map_err(Error::file("listen on", &config.socket))?;
         poller.add(&listener, Token::Listener).map_err(Error::system("epoll_ctl"))?;
+        let child_signals = child_signals().map_err(Error::system("signalfd"))?;
+        poller.add(&child_signals, Token::Child).map_err(Error::system("epoll_ctl"))?;
         one_thread()?;
         records
             .write_identity(config, pid, start_ticks)
@@ -101,6 +107,7 @@ impl Supervisor {
             build,
             poller,
             listener,
+            child_signals,
             receiver: Receiver::default(),
             connections: BTreeMap::new(),
             current: None,
@@ -160,6 +167,10 @@ impl Supervisor {
             Token::Exit(serial) => self.on_init_exit(serial),
             Token::InsideStatus(serial) => self.on_inside_status(serial),
             Token::InsideExit(serial) => self.on_inside_exit(serial),
+            Token::Child => {
+                let _ = self.child_signals.read_signal();
+                self.release_tracees();
+            }
             Token::PumpControl => {
                 let heard = self.logs.on_control(&mut self.receiver, &self.poller);
                 // The report of an end covers both streams, so all progress is taken in first.
@@ -184,6 +195,12 @@ impl Supervisor {
         self.next_serial += 1;
         self.next_serial
     }
+}
+
+fn child_signals() -> io::Result<SignalFd> {
+    let signals = SigSet::from(Signal::SIGCHLD);
+    signals.thread_block()?;
+    Ok(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?)
 }
 
 /// Time.

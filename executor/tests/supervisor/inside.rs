@@ -497,3 +497,25 @@ fn an_executor_is_listened_to_over_restarts_of_the_agent() {
         assert!(matches!(answer(&agent).0, Told::Listener(Listener { reason, .. }) if !reason.is_empty()));
     }
 }
+
+#[test]
+fn a_task_that_asks_its_parent_to_trace_it_runs_to_its_end() {
+    let script = r#"exec python3 -c '
+import ctypes, os, signal, threading
+def trace_me():
+    assert ctypes.CDLL(None).ptrace(0, 0, 0, 0) == 0
+thread = threading.Thread(target=trace_me)
+thread.start()
+thread.join()
+signal.signal(signal.SIGUSR1, lambda *_: (trace_me(), os._exit(7)))
+trace_me()
+signal.raise_signal(signal.SIGUSR1)'"#;
+    for mode in modes() {
+        let node = Node::start(mode);
+        let agent = node.connect();
+        for (id, no_init) in [(1, false), (2, mode == Isolation::Linux)] {
+            node.launch(&agent, Launch { no_init, ..node.request(id, script) });
+            assert_eq!(end_of(&agent, id).wait_status, 7 << 8, "{}", node.log(id, "stderr.0"));
+        }
+    }
+}

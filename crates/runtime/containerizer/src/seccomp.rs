@@ -10,7 +10,7 @@ use proffer_launcher::seccomp::{Profile, ProfileError, ProgramError};
 use proffer_types::container::Seccomp;
 use prost::bytes::Bytes;
 
-use crate::Error;
+use crate::{Error, Privileges};
 
 /// The profiles that this node's operator has installed, by name; compiled once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl SeccompProfiles {
     }
 
     /// The programs to install for a task; none at all stands for the default profile alone.
-    pub(crate) fn programs(&self, wanted: &Seccomp) -> Result<Vec<Bytes>, Error> {
+    pub(crate) fn programs(&self, wanted: &Seccomp, privileges: Privileges) -> Result<Vec<Bytes>, Error> {
         let refused = |field: &str, why: String| Error::Refused { field: field.into(), why };
         let named = match self.0.get(&wanted.profile) {
             Some(program) => Some(program.clone()),
@@ -105,7 +105,11 @@ impl SeccompProfiles {
         let more = more.compile().map_err(|error| also(error.to_string()))?;
         let first = match named {
             Some(program) => program,
-            None => Profile::default().compile().map_err(|error| also(error.to_string()))?.to_bytes().into(),
+            None => Profile::with_privileges(privileges)
+                .compile()
+                .map_err(|error| also(error.to_string()))?
+                .to_bytes()
+                .into(),
         };
         Ok(vec![first, more.to_bytes().into()])
     }
@@ -133,7 +137,7 @@ mod tests {
         let profiles = profiles.expect("loaded");
         assert_eq!(profiles.names().collect::<Vec<_>>(), ["no-sync"]);
         let ask = |profile: &str, also: &str| {
-            profiles.programs(&Seccomp { profile: profile.into(), also: also.into() })
+            profiles.programs(&Seccomp { profile: profile.into(), also: also.into() }, Privileges::default())
         };
         assert_eq!(ask("", "").expect("the default").len(), 0);
         assert_eq!(ask("no-sync", "").expect("known").len(), 1);

@@ -49,8 +49,8 @@ pub(crate) const OF_INIT: Set = KILL;
 /// How a container's privileges differ from the default ones. Only `dropped` has an effect in a user namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Privileges {
-    /// Capabilities that the host's root has besides those of an image's root, 1 << number each. With any, there is no
-    /// default seccomp filter, which would deny most of what they allow.
+    /// Capabilities that the host's root has besides those of an image's root, 1 << number each. The default seccomp
+    /// filter allows their system calls.
     pub added: u64,
     /// Capabilities that root does not have.
     pub dropped: u64,

@@ -40,6 +40,12 @@ pub(crate) fn let_go(payload: c_int) {
     let _ = trace(libc::PTRACE_DETACH as _, payload, 0);
 }
 
+/// Releases a thread that has made this process its tracer with `PTRACE_TRACEME`, and has stopped with `signal`. Programs do
+/// that to detect a debugger. SIGTRAP is not passed on, because tracing causes one at each execve.
+pub(crate) fn detach(thread: c_int, signal: c_int) {
+    let _ = trace(libc::PTRACE_DETACH as _, thread, if signal == libc::SIGTRAP { 0 } else { signal });
+}
+
 /// In init, where processes cannot be traced: whether there is a program to execute, as far as a look at its file tells.
 pub(crate) fn look_for_program(plan: &Plan) -> Result<(), Failed> {
     // SAFETY: the paths are C strings of the arena, the array of programs ends with a null pointer.

@@ -74,7 +74,9 @@ fn reap(payload: i32) -> Option<c_int> {
         if pid <= 0 {
             return found;
         }
-        if pid == payload {
+        if libc::WIFSTOPPED(status) {
+            crate::hold::detach(pid, libc::WSTOPSIG(status));
+        } else if pid == payload {
             found = Some(status);
         }
     }

@@ -181,7 +181,7 @@ impl Joined {
 
     /// Its wait status once it has ended. Never waits, and succeeds once.
     ///
-    /// If a process of the container traces it, which the default filter prevents, there is no status until the tracer lets
+    /// If a process of the container traces it, there is no status until the tracer lets
     /// go, although [`pidfd`](Self::pidfd) is readable. The caller must then try again later, not at once.
     pub fn reap(&self) -> io::Result<Option<i32>> {
         let mut status = 0;
@@ -221,4 +221,36 @@ pub fn reap_dropped() -> bool {
         unreaped.retain(|&pid| unsafe { libc::waitpid(pid, std::ptr::null_mut(), libc::WNOHANG) } == 0);
         !unreaped.is_empty()
     })
+}
+
+/// Releases the threads that have made this process their tracer, as those of a joined program or a PID 1 can. Otherwise they
+/// would stay stopped, or as zombies keep their container from ending. To be called after SIGCHLD.
+///
+/// `is_owned` recognizes the pid of a [`Container`] or [`Joined`], which is not reaped here. Never waits; returns `true` if it
+/// must be called again later.
+pub fn release_tracees(is_owned: impl Fn(i32) -> bool) -> bool {
+    /// A task must not keep the caller busy.
+    const AT_ONCE: usize = 256;
+    let is_dropped = |pid| UNREAPED.lock().is_ok_and(|unreaped| unreaped.contains(&pid));
+    for _ in 0..AT_ONCE {
+        // `__WCLONE` excludes ordinary children, unless they are traced. A tracer is always notified of stops.
+        let flags = libc::WEXITED | libc::WNOHANG | libc::WNOWAIT | libc::__WCLONE;
+        // SAFETY: `info` is owned here, and stays zero if there is nothing to report.
+        let (pid, code, signal) = unsafe {
+            let mut info = std::mem::zeroed::<libc::siginfo_t>();
+            libc::waitid(libc::P_ALL, 0, &mut info, flags);
+            (info.si_pid(), info.si_code, info.si_status())
+        };
+        if pid == 0 {
+            return false;
+        } else if code == libc::CLD_TRAPPED {
+            crate::hold::detach(pid, signal);
+        } else if is_owned(pid) || is_dropped(pid) {
+            break;
+        } else {
+            // SAFETY: no status is written.
+            unsafe { libc::waitpid(pid, std::ptr::null_mut(), libc::WNOHANG | libc::__WALL) };
+        }
+    }
+    true
 }

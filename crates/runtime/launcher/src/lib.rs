@@ -79,7 +79,7 @@ pub use dev::{DeviceNode, device_tree};
 pub use error::{Error, Step};
 pub use graft::{GRAFTS_MAX, Graft, Missing, SHADOW_ENTRIES_MAX, graft_failure, is_graft_target};
 pub use image_user::{User, UserError};
-pub use join::{Joined, join, reap_dropped};
+pub use join::{Joined, join, reap_dropped, release_tracees};
 pub use network::loopback_network;
 pub use reexec::execute_read_only;
 pub use request::{

@@ -378,8 +378,15 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
     let programs = request.argv.first().map_or_else(Vec::new, |word| programs(word, request.env));
     let limits = limits(request.limits)?;
     let linux = matches!(request.isolation, Isolation::Linux(_));
+    let elevated_filter;
     let filters = match request.seccomp {
-        [] if linux && !request.privileges.has_capabilities() => std::slice::from_ref(default_filter()?),
+        [] if !linux || request.privileges.unconfined => &[][..],
+        [] if request.privileges.is_elevated() => {
+            let compiled = Profile::with_privileges(request.privileges).compile();
+            elevated_filter = compiled.map_err(|_| Error::new(Step::Seccomp, libc::E2BIG))?;
+            std::slice::from_ref(&elevated_filter)
+        }
+        [] => std::slice::from_ref(default_filter()?),
         filters => filters,
     };
     let template = match request.isolation {

@@ -57,7 +57,7 @@ pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> 
     };
     Ok(Features {
         limits,
-        seccomp: options.seccomp.programs(&container.seccomp)?,
+        seccomp: options.seccomp.programs(&container.seccomp, spec.privileges)?,
         working_directory: working_directory.to_string_lossy().into_owned(),
     })
 }

@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 
 use table::Named;
 
+use crate::Privileges;
+
 pub use json::ProfileError;
 
 /// The most instructions that the kernel takes in one program.
@@ -127,9 +129,64 @@ const DENIED: &str = "\
     finit_module fsconfig fsmount fsopen fspick get_kernel_syms init_module io_uring_enter io_uring_register \
     io_uring_setup ioperm iopl kcmp kexec_file_load kexec_load keyctl lookup_dcookie migrate_pages modify_ldt mount \
     mount_setattr move_mount move_pages nfsservctl open_by_handle_at open_tree open_tree_attr perf_event_open \
-    pidfd_getfd pivot_root process_vm_readv process_vm_writev ptrace query_module quotactl quotactl_fd reboot \
+    pidfd_getfd pivot_root query_module quotactl quotactl_fd reboot \
     request_key setdomainname sethostname setns settimeofday swapoff swapon syslog sysfs _sysctl umount2 uselib \
     userfaultfd ustat vhangup vserver";
+
+/// What debuggers and MPI need. The kernel confines it to dumpable processes of the caller's PID namespace that have its user
+/// and no further capabilities. That excludes init, which has no filter, and a process that is still joining.
+const TRACING: &str = "process_vm_readv process_vm_writev ptrace";
+
+// Numbers from <linux/capability.h>.
+const DAC_READ_SEARCH: u8 = 2;
+const LINUX_IMMUTABLE: u8 = 9;
+const NET_ADMIN: u8 = 12;
+const NET_RAW: u8 = 13;
+const SYS_MODULE: u8 = 16;
+const SYS_RAWIO: u8 = 17;
+const SYS_PTRACE: u8 = 19;
+const SYS_PACCT: u8 = 20;
+const SYS_ADMIN: u8 = 21;
+const SYS_BOOT: u8 = 22;
+const SYS_NICE: u8 = 23;
+const SYS_TIME: u8 = 25;
+const SYS_TTY_CONFIG: u8 = 26;
+const AUDIT_CONTROL: u8 = 30;
+const SYSLOG: u8 = 34;
+const AUDIT_READ: u8 = 37;
+const PERFMON: u8 = 38;
+const BPF: u8 = 39;
+
+/// The calls that an added capability allows, with any arguments.
+const CAPABILITY_CALLS: [(u8, &str); 13] = [
+    (DAC_READ_SEARCH, "open_by_handle_at"),
+    (SYS_MODULE, "delete_module finit_module init_module"),
+    (SYS_RAWIO, "ioperm iopl"),
+    (SYS_PTRACE, "kcmp pidfd_getfd"),
+    (SYS_PACCT, "acct"),
+    (
+        SYS_ADMIN,
+        "bpf clone clone3 fanotify_init fanotify_mark file_setattr fsconfig fsmount fsopen fspick ioctl \
+         lookup_dcookie mount mount_setattr move_mount open_tree open_tree_attr perf_event_open pivot_root quotactl \
+         quotactl_fd setdomainname sethostname setns syslog umount2 unshare",
+    ),
+    (SYS_BOOT, "reboot"),
+    (SYS_NICE, "migrate_pages move_pages"),
+    (SYS_TIME, "clock_adjtime clock_settime settimeofday"),
+    (SYS_TTY_CONFIG, "vhangup"),
+    (SYSLOG, "syslog"),
+    (PERFMON, "perf_event_open"),
+    (BPF, "bpf"),
+];
+
+/// The address families that an added capability allows.
+const CAPABILITY_FAMILIES: [(u8, &[i32]); 5] = [
+    (NET_ADMIN, &[libc::AF_NETLINK, libc::AF_KEY]),
+    (NET_RAW, &[libc::AF_PACKET, libc::AF_XDP]),
+    (SYS_ADMIN, &[libc::AF_NETLINK]),
+    (AUDIT_CONTROL, &[libc::AF_NETLINK]),
+    (AUDIT_READ, &[libc::AF_NETLINK]),
+];
 
 /// What would let a task write more to a disk than it may: its files could leave the project whose size is limited, by their
 /// number or the flag that new files get it by. The flags of chattr(1) go with that one. `FS_IOC_SETFLAGS`, the same of 32-bit
@@ -201,6 +258,31 @@ impl Default for Profile {
 }
 
 impl Profile {
+    /// The default profile, with the calls that the added capabilities are for.
+    pub fn with_privileges(privileges: Privileges) -> Self {
+        let has = |capability: u8| privileges.added >> capability & 1 == 1;
+        let equals = |argument, value| vec![Condition { argument, comparison: SAME_INT, value }];
+        let mut profile = Self::default();
+        // They go last, because the first rule that matches applies.
+        let defaults = std::mem::take(&mut profile.rules);
+        for (_, names) in CAPABILITY_CALLS.into_iter().filter(|(capability, _)| has(*capability)) {
+            profile.rule(names.split(' '), Action::Allow, Vec::new());
+        }
+        let families = CAPABILITY_FAMILIES.into_iter().filter(|(capability, _)| has(*capability));
+        for family in families.flat_map(|(_, families)| families) {
+            profile.rule(["socket"], Action::Allow, equals(0, *family as u64));
+        }
+        for request in PROJECT_REQUESTS.into_iter().filter(|_| has(LINUX_IMMUTABLE)) {
+            profile.rule(["ioctl"], Action::Allow, equals(1, request));
+        }
+        // In the node's PID namespace, tracing would reach processes outside of the container.
+        if privileges.host_pids && !has(SYS_PTRACE) {
+            profile.rule(TRACING.split(' '), Action::Errno(libc::EPERM as u16), Vec::new());
+        }
+        profile.rules.extend(defaults);
+        profile
+    }
+
     /// Reads a profile in JSON. The format is the `linux.seccomp` of the OCI runtime specification and what Docker
     /// reads, without what asks somebody else at run time:
     ///

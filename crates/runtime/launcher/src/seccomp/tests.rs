@@ -288,3 +288,29 @@ fn the_documents_example_is_a_profile_and_does_what_it_says() {
     assert_eq!(call(&program, "socket", &[libc::AF_INET as u64]), errno(libc::EACCES));
     assert_eq!(call(&program, "bind", &[]), ALLOW);
 }
+
+#[test]
+fn a_capability_allows_only_its_own_calls() {
+    let with = |capability: u8, host_pids| {
+        let privileges = Privileges { added: 1 << capability, host_pids, ..Privileges::default() };
+        Profile::with_privileges(privileges).compile().expect("compiled")
+    };
+    for (capability, own) in CAPABILITY_CALLS {
+        let program = with(capability, false);
+        let names = DENIED.split(' ').chain(own.split(' '));
+        for name in names.filter(|name| !matches!(table::look_up(name), Named::Foreign)) {
+            let is_own = own.split(' ').any(|it| it == name);
+            assert_eq!(call(&program, name, &[]) == ALLOW, is_own, "{capability}: {name}");
+        }
+    }
+    for (capability, name, arguments) in [
+        (NET_ADMIN, "socket", [libc::AF_NETLINK as u64, 3, libc::NETLINK_NETFILTER as u64]),
+        (NET_RAW, "socket", [libc::AF_PACKET as u64, 3, 0]),
+        (LINUX_IMMUTABLE, "ioctl", [3, PROJECT_REQUESTS[0], 0]),
+        (SYS_ADMIN, "unshare", [NEW_NAMESPACES, 0, 0]),
+        (SYS_PTRACE, "ptrace", [0; 3]),
+    ] {
+        assert_eq!(call(&with(capability, true), name, &arguments), ALLOW, "{name}");
+        assert_ne!(call(&with(SYS_TIME, true), name, &arguments), ALLOW, "{name}");
+    }
+}

@@ -218,3 +218,39 @@ fn supplementary_groups_are_those_of_the_request() {
     let error = start(&["true"], &beyond).expect_err("refused").to_string();
     assert!(error.contains("id 65536 is not among the 65536"), "{error}");
 }
+
+#[test]
+fn a_debugger_reaches_its_own_processes_but_not_init_the_supervisor_or_another_user() {
+    if !root() {
+        return;
+    }
+    let Some(namespace) = user_namespace() else { return };
+    let images = Images::new("debugger");
+    // Prints the error numbers of attaching and of reading address 0. Yama may allow only descendants.
+    let script = format!(
+        r#"$child = fork or sleep 1000; $buffer = "x";
+        $local = pack "pQ", $buffer, 1; $remote = pack "QQ", 0, 1;
+        for $pid ($child, @ARGV) {{
+            print syscall({}, {}, $pid + 0, 0, 0) < 0 ? $! + 0 : 0, "/";
+            print syscall({}, $pid + 0, $local, 1, $remote, 1, 0) < 0 ? $! + 0 : 0, " ";
+        }}
+        kill 9, $child"#,
+        libc::SYS_ptrace,
+        libc::PTRACE_SEIZE,
+        libc::SYS_process_vm_readv
+    );
+    let user = |uid| Options { uid, user_namespace: Some(&namespace), ..linux() };
+    for (own, other) in [(1000, 0), (0, 1000)] {
+        let container = idle(&images, images.spec(&[], Some(&namespace)), &user(own));
+        let waits = ["sh", "-c", "echo $$; exec sleep 1000"];
+        let (exec, read) = start_joined(&container, &waits, None, &user(other)).expect("join");
+        let mut pid = String::new();
+        BufReader::new(&read).read_line(&mut pid).expect("its pid");
+        let supervisor = std::process::id().to_string();
+        let output = joined(&container, &["perl", "-e", &script, "1", pid.trim(), &supervisor], &user(own));
+        exec.kill();
+        finish_joined(&exec, read);
+        let (fault, denied, unknown) = (libc::EFAULT, libc::EPERM, libc::ESRCH);
+        assert_eq!(output, format!("0/{fault} {denied}/{denied} {denied}/{denied} {unknown}/{unknown} "));
+    }
+}

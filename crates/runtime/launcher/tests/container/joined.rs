@@ -190,8 +190,7 @@ fn one_that_is_traced_holds_nobody_up() {
     if !root() {
         return;
     }
-    let (probes, bare) = (Probes::new("hold"), no_filter());
-    let options = Options { seccomp: &bare, ..linux() };
+    let (probes, options) = (Probes::new("hold"), linux());
     let (container, mut read) = probes.start("hold", &options);
     read_until(&mut read, "up\n");
     let (joined, _) = start_joined(&container, &["sleep", "1000"], None, &options).expect("join");
