@@ -44,3 +44,40 @@ async fn only_the_role_with_the_credentials_runs_a_private_image() {
     assert_eq!(private.blobs_served(), 2, "the configuration and the layer, once each");
     ran_on();
 }
+
+#[tokio::test]
+async fn a_credential_helper_serves_its_role_and_its_output_stays_private() {
+    let Some(busybox) = busybox("a_credential_helper_serves_its_role_and_its_output_stays_private") else {
+        return;
+    };
+    let registry = Registry::start(busybox).await;
+    registry.make_private();
+    let image = registry.image("lib/box:1");
+    let host = image.split('/').next().expect("a host");
+    let mut cluster = Cluster::prepare(&Options { agents: 1, containerizer: "linux", ..Options::default() });
+    let dir = cluster.dir().to_owned();
+    let works = format!(r#"[ "$1 $(cat)" = "get {host}" ] && echo '{{"Username": "a", "Secret": "b"}}'"#);
+    let files =
+        [("eng", works.as_str()), ("ops", "echo hunter2; echo hunter2 >&2; exit 3")].map(|(role, script)| {
+            let (helper, file) =
+                (dir.join(format!("docker-credential-{role}")), dir.join(format!("{role}.json")));
+            std::fs::write(&helper, format!("#!/bin/sh\n{script}\n")).expect("a file of ours");
+            std::fs::set_permissions(&helper, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+                .expect("ours");
+            // The stored password has expired.
+            let config = serde_json::json!({"auths": {host: {"auth": "YTpj"}}, "credHelpers": {host: role}});
+            std::fs::write(&file, config.to_string()).expect("a file of ours");
+            format!("{role}={}", file.display())
+        });
+    cluster.agents[0].flag("--role-image-credentials", &files.join(","));
+    cluster.agents[0].variable("PATH", &format!("{}:/usr/bin:/bin:/usr/sbin", dir.display()));
+    let cluster = cluster.started().await;
+
+    let run = |role| ["run", "--role", role, "--image", image.as_str(), "--", "echo pulled"];
+    assert_eq!(good(cluster.run(LIMIT, &run("eng")).await), "pulled\n");
+    for (role, why) in [("ops", "docker-credential-ops failed"), ("web", "--role-image-credentials")] {
+        let refused = cluster.run(LIMIT, &run(role)).await;
+        assert!(refused.stderr.contains(why) && !refused.stderr.contains("hunter2"), "{refused:?}");
+    }
+    ran_on();
+}

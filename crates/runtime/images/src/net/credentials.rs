@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde::Deserialize;
 
+use super::helper::Helper;
 use crate::Error;
 use crate::document::nullable;
 
@@ -39,22 +40,32 @@ pub(crate) struct CredentialsFile {
     pub(crate) content: Option<Arc<[u8]>>,
 }
 
-/// What the credentials files have for one repository.
-#[derive(Default)]
-pub(super) struct Found {
-    /// In the order of the files.
-    pub(super) credentials: Vec<(Grant, Credentials)>,
-    /// The error to report if access is denied, because a file delegates to a credential helper.
-    pub(super) helper: Option<Error>,
+/// One way to authenticate for a repository.
+pub(super) struct Candidate {
+    pub(super) grant: Grant,
+    path: PathBuf,
+    stored: Stored,
 }
 
-/// What one file has for a repository.
+impl Candidate {
+    /// Runs the helper, if it has one.
+    pub(super) async fn credentials(&self) -> Result<Credentials, Error> {
+        let found = match &self.stored {
+            Stored::Credentials(credentials) => Ok(credentials.clone()),
+            Stored::Helper(helper) => helper.get().await,
+            Stored::Unusable(why) => Err(why.clone()),
+        };
+        found.map_err(|why| Error::credentials(&self.path, why))
+    }
+}
+
+/// An entry of a file.
 #[derive(Debug, PartialEq, Eq)]
 enum Stored {
-    Nothing,
     Credentials(Credentials),
-    /// The name of a credential helper.
-    Helper(String),
+    Helper(Helper),
+    /// Why a helper is not run.
+    Unusable(String),
 }
 
 /// How to prove to a registry who asks.
@@ -66,6 +77,12 @@ pub(crate) enum Credentials {
     Refresh(String),
     /// Shown as it is.
     Token(String),
+}
+
+impl Credentials {
+    pub(super) fn password(user: &str, password: &str) -> Self {
+        Self::Password(BASE64_STANDARD.encode(format!("{user}:{password}")))
+    }
 }
 
 impl fmt::Debug for Credentials {
@@ -99,21 +116,21 @@ struct Entry {
 ///
 /// # Errors
 /// If a file cannot be read.
-pub(super) fn read(files: &[CredentialsFile], registry: &str, repository: &str) -> Result<Found, Error> {
-    let mut found = Found::default();
+pub(super) fn read(
+    files: &[CredentialsFile],
+    registry: &str,
+    repository: &str,
+) -> Result<Vec<Candidate>, Error> {
+    let mut found = Vec::new();
     for CredentialsFile { grant, path, content } in files {
         let text = content.as_ref().map_or_else(|| contents(path), |content| Ok(content.to_vec()))?;
-        match find(&text, registry, repository).map_err(|why| Error::credentials(path, why))? {
-            Stored::Nothing => {}
-            Stored::Credentials(credentials) => found.credentials.push((grant.clone(), credentials)),
-            Stored::Helper(helper) => {
-                let why = format!(
-                    "{registry} denies access to {repository}: the image does not exist, or it needs the password that \
-                     this file delegates to docker-credential-{helper}. Credential helpers are not supported; write \
-                     the password into `auths`, as `docker login` does without a credential store"
-                );
-                found.helper.get_or_insert_with(|| Error::credentials(path, why));
+        for mut stored in find(&text, registry, repository).map_err(|why| Error::credentials(path, why))? {
+            if content.is_some() && !matches!(stored, Stored::Credentials(_)) {
+                stored = Stored::Unusable(format!(
+                    "only the agent's own files can name a credential helper; write the password for {registry} into `auths`"
+                ));
             }
+            found.push(Candidate { grant: grant.clone(), path: path.clone(), stored });
         }
     }
     Ok(found)
@@ -128,11 +145,11 @@ fn contents(path: &Path) -> Result<Vec<u8>, Error> {
     std::fs::read(path).map_err(failed)
 }
 
-fn find(text: &[u8], registry: &str, repository: &str) -> Result<Stored, String> {
+fn find(text: &[u8], registry: &str, repository: &str) -> Result<Vec<Stored>, String> {
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     // Docker accepts an empty file.
     if text.trim_ascii().is_empty() {
-        return Ok(Stored::Nothing);
+        return Ok(Vec::new());
     }
     // What the parser says could quote a password.
     let file: File = serde_json::from_slice(text).map_err(|error| {
@@ -142,12 +159,24 @@ fn find(text: &[u8], registry: &str, repository: &str) -> Result<Stored, String>
     // `docker login` with a credential store leaves empty entries behind.
     let entries = file.auths.iter().filter(|(_, entry)| !entry.is_empty());
     let ranked = entries.filter_map(|(key, entry)| Some((rank(key, &hosts, repository)?, key, entry)));
+    let mut found = Vec::new();
     if let Some((_, key, entry)) = ranked.rev().max_by_key(|(rank, ..)| *rank) {
-        return entry.credentials(key).map(Stored::Credentials);
+        found.push(Stored::Credentials(entry.credentials(key)?));
     }
-    let helper = file.cred_helpers.iter().find(|(key, _)| rank(key, &hosts, repository).is_some());
-    let helper = helper.map_or(&file.creds_store, |(_, helper)| helper);
-    Ok(if helper.is_empty() { Stored::Nothing } else { Stored::Helper(helper.clone()) })
+    // Tasks choose the registry, and some helpers return their token for any. So the store serves only listed ones.
+    let store = Some(&file.creds_store).filter(|name| !name.is_empty());
+    let in_store = file.auths.keys().filter_map(|key| Some((key, store?)));
+    match file.cred_helpers.iter().chain(in_store).find(|(key, _)| rank(key, &hosts, repository).is_some()) {
+        Some((_, name)) if name.is_empty() => {}
+        Some((key, name)) => found.push(Stored::Helper(Helper { name: name.clone(), server: key.clone() })),
+        None => found.extend(store.map(|name| {
+            Stored::Unusable(format!(
+                "{registry} denies access to {repository}: the image does not exist, or it needs a password. To get \
+                 that from docker-credential-{name}, add the registry to `credHelpers`"
+            ))
+        })),
+    }
+    Ok(found)
 }
 
 /// How well a key fits; `None` if it is for another host. Keys are hosts, Podman's `host/namespace`, or the URLs that older
@@ -184,8 +213,7 @@ impl Entry {
             return Ok(Credentials::Refresh(self.identitytoken.clone()));
         }
         if self.auth.is_empty() {
-            let pair = format!("{}:{}", self.username, self.password);
-            return Ok(Credentials::Password(BASE64_STANDARD.encode(pair)));
+            return Ok(Credentials::password(&self.username, &self.password));
         }
         let pair = BASE64_STANDARD.decode(self.auth.trim()).ok();
         match pair {
@@ -199,11 +227,11 @@ impl Entry {
 mod tests {
     use super::*;
 
-    fn password(pair: &str) -> Result<Stored, String> {
-        Ok(Stored::Credentials(Credentials::Password(BASE64_STANDARD.encode(pair))))
+    fn password(pair: &str) -> Result<Vec<Stored>, String> {
+        Ok(vec![Stored::Credentials(Credentials::Password(BASE64_STANDARD.encode(pair)))])
     }
 
-    fn find(text: &[u8], registry: &str) -> Result<Stored, String> {
+    fn find(text: &[u8], registry: &str) -> Result<Vec<Stored>, String> {
         super::find(text, registry, "team/app")
     }
 
@@ -214,7 +242,7 @@ mod tests {
             "q.example/team": {"username": "c", "password": "d"}, "q.example/team/ap": {"auth": "YTpi"}}}"#;
         assert_eq!(find(&[&b"\xef\xbb\xbf"[..], &text[..]].concat(), DOCKER_HOST), password("a:b"));
         assert_eq!(find(text, "q.example"), password("c:d"));
-        assert_eq!(find(b"\n", "q.example"), Ok(Stored::Nothing));
+        assert_eq!(find(b"\n", "q.example"), Ok(Vec::new()));
     }
 
     #[test]
@@ -228,19 +256,26 @@ mod tests {
         }, "HttpHeaders": {"x": "y"}}"#;
         assert_eq!(find(text, DOCKER_HOST), password("a:b"));
         assert_eq!(find(text, "127.0.0.1:5000"), password("c:d"));
-        assert_eq!(find(text, "quay.io"), Ok(Stored::Credentials(Credentials::Refresh("r".into()))));
-        assert_eq!(find(text, "ghcr.io"), Ok(Stored::Credentials(Credentials::Token("t".into()))));
-        assert_eq!(find(text, "empty.example"), Ok(Stored::Nothing));
-        assert_eq!(find(text, "127.0.0.1"), Ok(Stored::Nothing));
+        assert_eq!(find(text, "quay.io"), Ok(vec![Stored::Credentials(Credentials::Refresh("r".into()))]));
+        assert_eq!(find(text, "ghcr.io"), Ok(vec![Stored::Credentials(Credentials::Token("t".into()))]));
+        assert_eq!(find(text, "empty.example"), Ok(Vec::new()));
+        assert_eq!(find(text, "127.0.0.1"), Ok(Vec::new()));
     }
 
     #[test]
-    fn credential_helpers_are_named() {
+    fn helpers_are_only_for_listed_registries_and_the_operators_files() {
         let text = br#"{"auths": {"a.example": {"auth": "YTpi"}, "b.example": {}},
             "credsStore": "secretservice", "credHelpers": {"c.example": "ecr-login"}}"#;
-        assert_eq!(find(text, "a.example"), password("a:b"));
-        assert_eq!(find(text, "b.example"), Ok(Stored::Helper("secretservice".into())));
-        assert_eq!(find(text, "c.example"), Ok(Stored::Helper("ecr-login".into())));
+        assert!(matches!(find(text, "a.example").unwrap()[..], [Stored::Credentials(_), Stored::Helper(_)]));
+        assert!(matches!(find(text, "d.example").unwrap()[..], [Stored::Unusable(_)]));
+        let secret =
+            [CredentialsFile { grant: Grant::Node, path: "s".into(), content: Some(text[..].into()) }];
+        for (server, name) in [("b.example", "secretservice"), ("c.example", "ecr-login")] {
+            let helper = Helper { name: name.into(), server: server.into() };
+            assert_eq!(find(text, server), Ok(vec![Stored::Helper(helper)]));
+            let found = read(&secret, server, "app").unwrap();
+            assert!(matches!(found[..], [Candidate { stored: Stored::Unusable(_), .. }]));
+        }
     }
 
     #[test]

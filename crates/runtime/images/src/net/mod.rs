@@ -3,6 +3,7 @@
 mod connect;
 mod credentials;
 mod download;
+mod helper;
 mod http;
 mod location;
 mod proxy;

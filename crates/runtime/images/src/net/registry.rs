@@ -12,7 +12,7 @@ use http_auth::ChallengeRef;
 use serde::Deserialize;
 use tokio::sync::OnceCell;
 
-use super::credentials::{self, Credentials, CredentialsFile, Found, Grant};
+use super::credentials::{self, Candidate, Credentials, CredentialsFile, Grant};
 use super::http::{Answer, Ask, Client, origin};
 use super::reach::Reach;
 use super::retry::Backoff;
@@ -199,15 +199,22 @@ impl Registry {
         }
 
         let challenge = Challenge::of(answer);
-        let Found { credentials, helper } = self.read_credentials().await?;
-        let mut candidates: Vec<_> =
-            credentials.into_iter().map(|(grant, found)| (grant, Some(found))).collect();
-        if candidates.is_empty() {
-            candidates.push((Grant::Anonymous, None));
-        }
         // A role may have several accounts at one registry: its own, its parents', and the node's.
-        let mut refused = None;
-        for (grant, credentials) in candidates {
+        let candidates = self.read_credentials().await?;
+        let (mut refused, mut helper) = (None, None);
+        for at in 0..=candidates.len() {
+            let (grant, credentials) = match candidates.get(at) {
+                Some(candidate) => match candidate.credentials().await {
+                    Ok(credentials) => (candidate.grant.clone(), Some(credentials)),
+                    // A public image needs no helper.
+                    Err(error) => {
+                        helper.get_or_insert(error);
+                        continue;
+                    }
+                },
+                None if refused.is_none() => (Grant::Anonymous, None),
+                None => break,
+            };
             let attempt = async {
                 let value = self.authorize(&challenge, credentials, reach, what).await?;
                 let answer = self.send(ask, Some(value.clone()), reach, what).await?;
@@ -266,9 +273,9 @@ impl Registry {
         Ok(answer)
     }
 
-    async fn read_credentials(&self) -> Result<Found, Error> {
+    async fn read_credentials(&self) -> Result<Vec<Candidate>, Error> {
         if self.credentials.is_empty() {
-            return Ok(Found::default());
+            return Ok(Vec::new());
         }
         let (files, Location { registry, repository, .. }) =
             (self.credentials.clone(), self.location.clone());

@@ -1,0 +1,93 @@
+//! Docker's credential helpers. They run as the agent, so only the operator's files may name one.
+
+use std::io;
+use std::process::{Output, Stdio};
+use std::time::Duration;
+
+use serde::Deserialize;
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::sync::Semaphore;
+
+use super::credentials::Credentials;
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Some helpers start an interpreter, and many tasks can launch at once.
+static RUNNING: Semaphore = Semaphore::const_new(8);
+/// The user name that marks an identity token.
+const TOKEN_USER: &str = "<token>";
+const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
+
+/// A request to `docker-credential-NAME`. No text in it comes from a task.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Helper {
+    pub(super) name: String,
+    /// The registry's key in the file.
+    pub(super) server: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Response {
+    username: String,
+    secret: String,
+}
+
+impl Helper {
+    /// Runs the helper. The error is shown to the task's owner, so it quotes no output.
+    pub(super) async fn get(&self) -> Result<Credentials, String> {
+        let (program, server) = (format!("docker-credential-{}", self.name), &self.server);
+        if self.name.contains('/') {
+            return Err(format!("{program}: give a helper's name, such as ecr-login, and not its path"));
+        }
+        let why = match tokio::time::timeout(TIMEOUT, self.run(&program)).await {
+            Err(_) => format!("did not respond within {} s", TIMEOUT.as_secs()),
+            Ok(Err(error)) => format!("cannot be run: {error}; install it in the agent's PATH"),
+            Ok(Ok(output)) if output.status.success() => match parse(&output.stdout) {
+                Some(credentials) => return Ok(credentials),
+                None => "did not print JSON with Username and Secret".into(),
+            },
+            Ok(Ok(Output { status, stdout, stderr })) => {
+                let stderr = String::from_utf8_lossy(&stderr[..stderr.len().min(1_024)]);
+                tracing::warn!(program, %status, ?stderr, "a credential helper failed");
+                if stdout.trim_ascii() == NOT_FOUND {
+                    "has no credentials".into()
+                } else {
+                    format!("failed ({status})")
+                }
+            }
+        };
+        Err(format!("{program} {why}. Test it on the node with `echo {server} | {program} get`"))
+    }
+
+    async fn run(&self, program: &str) -> io::Result<Output> {
+        let _permit = RUNNING.acquire().await.expect("it is never closed");
+        let mut command = Command::new(program);
+        command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.kill_on_drop(true).spawn()?;
+        // A helper may exit without reading.
+        let _ = child.stdin.take().expect("it is piped").write_all(self.server.as_bytes()).await;
+        child.wait_with_output().await
+    }
+}
+
+fn parse(output: &[u8]) -> Option<Credentials> {
+    let Response { username, secret } = serde_json::from_slice(output).ok()?;
+    Some(if username == TOKEN_USER {
+        Credentials::Refresh(secret)
+    } else {
+        Credentials::password(&username, &secret)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_helper_can_return_an_identity_token() {
+        let output = br#"{"ServerURL": "a.example", "Username": "<token>", "Secret": "r"}"#;
+        assert_eq!(parse(output), Some(Credentials::Refresh("r".into())));
+        assert_eq!(parse(b"r"), None);
+    }
+}
