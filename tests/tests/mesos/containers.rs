@@ -26,6 +26,59 @@ async fn containers_and_volumes_are_mapped() {
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
 
+#[tokio::test]
+async fn docker_parameters_apply_within_what_the_agent_allows() {
+    let Some(busybox) = images::busybox("docker_parameters_apply_within_what_the_agent_allows") else {
+        return;
+    };
+    let registry = Registry::start(busybox).await;
+    let mut cluster = Cluster::prepare(&volumes::options(1));
+    let dir = cluster.dir().display().to_string();
+    std::os::unix::fs::DirBuilderExt::mode(&mut std::fs::DirBuilder::new(), 0o700)
+        .create(format!("{dir}/allowed"))
+        .expect("a directory of ours");
+    cluster.agents[0].flag("--volume-dirs", &format!("{dir}/allowed"));
+    let cluster = cluster.started().await;
+    let mut framework = Scheduler::subscribe(&cluster.masters[0].address, json!({})).await;
+    let docker = |id, script, flags: &str, volume: &str| {
+        let flags = flags.split(' ').filter_map(|flag| flag.split_once('='));
+        let parameters = Value::from_iter(flags.map(|(key, value)| json!({"key": key, "value": value})));
+        let docker = json!({"image": registry.image("lib/box:1"), "parameters": parameters});
+        let source = json!({"type": "DOCKER_VOLUME", "docker_volume": {"driver": "local", "name": volume}});
+        let volumes = json!([{"container_path": "/all", "mode": "RO", "source": source}]);
+        merged(
+            task(id, script),
+            json!({"container": {"type": "DOCKER", "docker": docker, "volumes": volumes}}),
+        )
+    };
+    let allowed = format!("{dir}/allowed");
+    let flags = format!(
+        "user=root group-add=video group-add=77 ulimit=nofile=99 shm-size=2m memory-swap=-1 volume={allowed}/new:/v"
+    );
+    let script =
+        "echo $(id -G) $(ulimit -n) $(grep -c '/dev/shm .*size=2048k' /proc/mounts) $(ls /all) > /v/seen";
+    framework.operate(&[launch(&[docker("all", script, &flags, &allowed)])]).await;
+    framework.state("all", "TASK_FINISHED").await;
+    assert_eq!(
+        std::fs::read_to_string(format!("{allowed}/new/seen")).expect("written"),
+        "0 44 77 99 1 new\n"
+    );
+
+    for (id, flags, volume, end, why) in [
+        ("parameter", format!("volume={dir}/other:/v"), allowed.as_str(), "TASK_FAILED", "--volume-dirs"),
+        ("source", String::new(), dir.as_str(), "TASK_FAILED", "--volume-dirs"),
+        ("named", String::new(), "dags", "TASK_ERROR", "absolute host path"),
+        ("group", "group-add=docker".into(), allowed.as_str(), "TASK_FAILED", "no group"),
+        ("high", "group-add=70000".into(), allowed.as_str(), "TASK_FAILED", "65535"),
+    ] {
+        framework.operate(&[launch(&[docker(id, "true", &flags, volume)])]).await;
+        let status = framework.state(id, end).await;
+        assert!(status["message"].as_str().is_some_and(|it| it.contains(why)), "{status}");
+    }
+    assert!(!cluster.dir().join("other").exists());
+    ran_on();
+}
+
 /// With MV-34.
 async fn containers(master: &str, registry: &Registry) {
     let mut framework = Scheduler::subscribe(master, json!({"user": "root"})).await;

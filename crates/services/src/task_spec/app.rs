@@ -1,11 +1,7 @@
 //! The task of an app.
 
 use proffer_marathon::{self as marathon, App, ContainerType, Docker, HealthProtocol, Invalid, Mode};
-use proffer_types::Ranges;
-use proffer_types::container::{
-    Check, HealthCheck, Network, Probe, Rlimit, RlimitValue, Volume, VolumeSource,
-};
-use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
+use proffer_types::container::{Check, HealthCheck, Network, Probe, Volume, VolumeSource};
 use proffer_types::record::{MountOptions, TaskSpec};
 use proffer_types::volume::{Mount, VolumeName};
 
@@ -137,68 +133,13 @@ fn port_variables(context: &Context<'_>, task: &mut TaskSpec) {
 /// Applies the flags of `docker run`.
 fn parameters(task: &mut TaskSpec, docker: &Docker) -> Result<(), Invalid> {
     let invalid = |why: String| Invalid::rule("/container/docker/parameters", why);
-    let options = docker.options();
-    if let Some(program) = options.entrypoint {
-        task.container.no_entrypoint = true;
-        if !program.is_empty() {
-            task.argv.insert(0, program);
-        }
-    }
-    task.env.extend(options.env);
-    task.labels.extend(options.labels.into_iter().filter(|(key, _)| !key.starts_with("mesos.")));
-    let each = |texts: &[String], parse: fn(&str) -> Result<String, String>| {
-        texts.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>().map_err(invalid)
-    };
-    let mut access = HostAccess::default();
-    access.devices = each(&options.devices, parse_device)?;
-    access.cap_add = each(&options.cap_add, parse_cap_add)?;
-    access.cap_drop = each(&options.cap_drop, parse_cap_drop)?;
-    (access.privileged, access.host_pid) = (docker.privileged, options.host_pid);
-    task.set_host_access(&access);
-    if let Some(user) = options.user {
-        task.user = user;
-    }
-    task.pids_max = options.pids_limit.unwrap_or(0).into();
-    task.options.read_only_root = options.read_only;
-    task.options.extra_hosts = options.extra_hosts;
-    task.options.sysctls.extend(options.sysctls);
-    task.options.architecture = options.architecture.unwrap_or_default().into();
+    docker.options().apply(task, docker.privileged).map_err(invalid)?;
     if !task.options.sysctls.is_empty() && task.container.network == Network::Host {
         return Err(invalid(
             "sysctl: cannot change the host's network; use a bridge or a named network".into(),
         ));
     }
-    let memory = task.resources.memory_bytes();
-    let container = &mut task.container;
-    container.hostname = options.hostname.unwrap_or_default();
-    container.working_directory = options.workdir.unwrap_or_default();
-    container.shm_bytes = options.shm_bytes.unwrap_or(container.shm_bytes);
-    container.stop_signal = u8::try_from(options.stop_signal.unwrap_or(0))
-        .map_err(|_| invalid("stop-signal: no such signal".into()))?;
-    for limit in options.ulimits {
-        let kind = Rlimit::ALL.iter().find(|kind| kind.name() == limit.name);
-        let kind = kind.ok_or_else(|| invalid(format!("ulimit: {} is not supported", limit.name)))?;
-        container.rlimits.insert(*kind, RlimitValue { soft: limit.soft, hard: Some(limit.hard) });
-    }
-    if let Some(text) = options.cpuset {
-        container.cpuset =
-            cpuset(&text).ok_or_else(|| invalid("cpuset-cpus: expected CPUs as in 0-3,6".into()))?;
-    }
-    for marathon::Tmpfs { path, bytes, mode, uid, gid, noexec } in options.tmpfs {
-        let mount = MountOptions { mode, uid, gid, noexec, ..MountOptions::default() };
-        task.options.mounts.extend((mount != MountOptions::default()).then(|| (path.clone(), mount)));
-        let source = VolumeSource::Memory(bytes.unwrap_or(memory));
-        container.volumes.push(Volume { path, source, writable: true });
-    }
     Ok(())
-}
-
-fn cpuset(text: &str) -> Option<Ranges> {
-    let range = |part: &str| {
-        let (first, last) = part.split_once('-').unwrap_or((part, part));
-        Some((first.trim().parse::<u64>().ok()?, last.trim().parse::<u64>().ok()?))
-    };
-    Ranges::new("cpuset", text.split(',').map(range).collect::<Option<Vec<_>>>()?).ok()
 }
 
 fn checks(context: &Context<'_>, task: &mut TaskSpec, app: &App) -> Result<(), Invalid> {

@@ -195,8 +195,6 @@ fn instance(
 
 fn network_options(spec: &Spec) -> Option<Box<NetworkOptions>> {
     let settings = spec.settings();
-    let docker =
-        spec.as_app().and_then(|app| app.docker()).map(|docker| docker.options()).unwrap_or_default();
     let ports = settings.loopback_ports.iter().map(|&(port, container)| LoopbackPort {
         host: port.number,
         container,
@@ -206,9 +204,7 @@ fn network_options(spec: &Spec) -> Option<Box<NetworkOptions>> {
         segments: settings.segments.iter().cloned().collect(),
         internal: settings.internal,
         loopback_ports: ports.collect(),
-        dns_servers: docker.dns_servers,
-        dns_search: docker.dns_search,
-        dns_options: docker.dns_options,
+        ..NetworkOptions::default()
     };
     (options != NetworkOptions::default()).then(|| Box::new(options))
 }

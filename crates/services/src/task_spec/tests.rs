@@ -244,7 +244,8 @@ fn privileges_come_only_from_fields_and_need_a_permission_and_a_consent() {
         assert!(super::features(&elevated).iter().any(is_privilege));
     }
     assert_eq!(refusal(&app(false, "device", "/dev/fuse:/dev/fuse")), None);
-    assert_eq!(needs(&app(false, "cap-add", "IPC_LOCK")).unwrap_err().problems.len(), 1);
+    assert_eq!(needs(&app(false, "cap-add", "MKNOD")).unwrap_err().problems.len(), 1);
+    assert_eq!(refusal(&app(false, "cap-add", "IPC_LOCK")), None);
 
     let task = sample(&app(false, "label", "proffer.privileged=true")).unwrap().remove(0);
     assert_eq!(task.to_frozen().labels, BTreeMap::new());
@@ -356,4 +357,21 @@ fn the_text_of_a_file_is_in_no_label_or_variable() {
         assert_eq!(task.container.files.remove(0).content[..], *b"hunter2");
         assert!(!format!("{:?} {:?}", task.labels, task.env).contains("hunter2"));
     }
+}
+
+#[test]
+fn apps_and_jobs_have_the_same_docker_parameters() {
+    let [app, job] = [0, 2].map(|at| {
+        move |key, value| accepted(&json!({"mode": "host"}), (key, value), &Default::default()).remove(at)
+    });
+    for task in [app, job] {
+        assert_eq!(task("group-add", "video").options.groups, ["video"]);
+        assert_eq!(task("cap-add", "ipc_lock").container.rlimits[&Rlimit::Memlock].soft, u64::MAX);
+        assert_eq!(task("memory-swap", "1g"), task("memory-swap", "-1"));
+        let volume =
+            Volume { path: "/in".into(), source: VolumeSource::Host("/srv".into()), writable: false };
+        assert_eq!(task("volume", "/srv:/in:z,ro").container.volumes, [volume]);
+    }
+    let docker = json!({"image": "a", "parameters": [{"key": "volume", "value": "/srv:/data"}]});
+    assert!(spec(json!({"labels": {"PROFFER_PINNED": "true"}, "container": {"docker": docker}})).is_pinned());
 }

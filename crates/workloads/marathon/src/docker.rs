@@ -1,10 +1,15 @@
-//! The flags of `docker run` that have an equivalent here.
+//! The flags of `docker run` that have an equivalent here, for apps, jobs and Mesos tasks.
+
+mod apply;
+
+use std::str::FromStr;
+
+use proffer_types::container::{Rlimit, RlimitValue, Volume, VolumeSource};
 
 use crate::invalid::quote;
 use crate::{Docker, Parameter};
 
-const SUPPORTED: &str = "entrypoint, env, label, hostname, user, workdir, ulimit, stop-signal, pids-limit, cpuset-cpus, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, dns, dns-search, dns-option, sysctl and platform";
-const ULIMITS: [&str; 8] = ["core", "cpu", "data", "fsize", "memlock", "nofile", "nproc", "stack"];
+const SUPPORTED: &str = "entrypoint, env, label, hostname, user, group-add, workdir, ulimit, memory-swap, stop-signal, pids-limit, cpuset-cpus, volume, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, dns, dns-search, dns-option, sysctl and platform";
 const SIGNALS: [(&str, u32); 9] = [
     ("HUP", 1),
     ("INT", 2),
@@ -17,7 +22,7 @@ const SIGNALS: [(&str, u32); 9] = [
     ("WINCH", 28),
 ];
 
-/// The parsed `parameters` of an app. Of a repeated single flag, the last one applies.
+/// The parsed `parameters` of a container. Of a repeated single flag, the last one applies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DockerOptions {
     /// `entrypoint`: the program that replaces the image's entrypoint and command. Empty leaves only the app's `args`.
@@ -30,6 +35,12 @@ pub struct DockerOptions {
     pub hostname: Option<String>,
     /// `user`, which overrides the app's.
     pub user: Option<String>,
+    /// `group-add`.
+    pub groups: Vec<String>,
+    /// `memory-swap`, in bytes; `None` for no limit.
+    pub memory_swap_bytes: Option<u64>,
+    /// `volume`.
+    pub volumes: Vec<Volume>,
     /// `workdir`.
     pub workdir: Option<String>,
     /// `ulimit`.
@@ -88,12 +99,40 @@ pub struct Tmpfs {
 /// A resource limit of the container's processes. `u64::MAX` is unlimited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ulimit {
-    /// The kind, such as `nofile`.
-    pub name: String,
+    /// The resource, such as `nofile`.
+    pub kind: Rlimit,
     /// The soft limit.
     pub soft: u64,
     /// The hard limit.
     pub hard: u64,
+}
+
+impl Ulimit {
+    /// As an entry of a container's `rlimits`.
+    pub fn entry(&self) -> (Rlimit, RlimitValue) {
+        (self.kind, RlimitValue { soft: self.soft, hard: Some(self.hard) })
+    }
+}
+
+impl FromStr for Ulimit {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        ulimit(text).ok_or_else(|| {
+            let kinds = Vec::from_iter(Rlimit::ALL.iter().map(|kind| kind.name())).join(", ");
+            format!(
+                "got {} for ulimit, expected KIND=SOFT[:HARD], with one of the kinds {kinds}",
+                quote(text)
+            )
+        })
+    }
+}
+
+impl std::fmt::Display for Ulimit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let [soft, hard] = [self.soft, self.hard].map(|it| if it == u64::MAX { -1 } else { i128::from(it) });
+        write!(f, "{}={soft}:{hard}", self.kind.name())
+    }
 }
 
 impl Docker {
@@ -105,6 +144,12 @@ impl Docker {
         }
         options
     }
+
+    /// The host paths of the parameter `volume`, and whether each is writable.
+    pub(crate) fn host_mounts(&self) -> impl Iterator<Item = (&str, bool)> {
+        let binds = self.parameters.iter().filter(|it| it.key == "volume").filter_map(|it| bind(&it.value));
+        binds.map(|(host, _, writable)| (host, writable))
+    }
 }
 
 impl Parameter {
@@ -115,7 +160,8 @@ impl Parameter {
 }
 
 impl DockerOptions {
-    pub(crate) fn add(&mut self, Parameter { key, value }: &Parameter) -> Result<(), String> {
+    /// Parses one parameter. The error names it and the expected form.
+    pub fn add(&mut self, Parameter { key, value }: &Parameter) -> Result<(), String> {
         let expected = |form: &str| format!("got {} for {key}, expected {form}", quote(value));
         let pair = value.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
         match key.as_str() {
@@ -123,7 +169,8 @@ impl DockerOptions {
                 .env
                 .push(pair.filter(|(name, _)| !name.is_empty()).ok_or_else(|| expected("NAME=VALUE"))?),
             "label" => self.labels.push(pair.unwrap_or_else(|| (value.clone(), String::new()))),
-            "hostname" | "user" | "workdir" | "cpuset-cpus" | "device" | "cap-add" | "cap-drop"
+            "hostname" | "user" | "group-add" | "workdir" | "cpuset-cpus" | "device" | "cap-add"
+            | "cap-drop"
                 if value.is_empty() =>
             {
                 return Err(expected("a value"));
@@ -131,6 +178,22 @@ impl DockerOptions {
             "entrypoint" => self.entrypoint = Some(value.clone()),
             "hostname" => self.hostname = Some(value.clone()),
             "user" => self.user = Some(value.clone()),
+            "group-add" => self.groups.push(value.clone()),
+            "memory-swap" if matches!(value.as_str(), "-1" | "0") => self.memory_swap_bytes = None,
+            "memory-swap" => {
+                self.memory_swap_bytes =
+                    Some(size_bytes(value).ok_or_else(|| expected("-1 or a size such as 2g"))?);
+            }
+            "volume" => {
+                let (host, path, writable) = bind(value).ok_or_else(|| {
+                    expected("/HOST_PATH:/PATH[:ro]; in place of a Docker volume, use a persistent volume")
+                })?;
+                self.volumes.push(Volume {
+                    path: path.into(),
+                    source: VolumeSource::Host(host.into()),
+                    writable,
+                });
+            }
             "workdir" => self.workdir = Some(value.clone()),
             "cpuset-cpus" => self.cpuset = Some(value.clone()),
             "device" => self.devices.push(value.clone()),
@@ -157,9 +220,7 @@ impl DockerOptions {
             }
             "pid" if value == "host" => self.host_pid = true,
             "pid" => return Err(expected("host")),
-            "ulimit" => self.ulimits.push(ulimit(value).ok_or_else(|| {
-                expected(&format!("KIND=SOFT[:HARD], with one of the kinds {}", ULIMITS.join(", ")))
-            })?),
+            "ulimit" => self.ulimits.push(value.parse()?),
             "stop-signal" => {
                 self.stop_signal =
                     Some(signal(value).ok_or_else(|| expected("a signal such as SIGINT or 2"))?);
@@ -189,7 +250,19 @@ fn ulimit(text: &str) -> Option<Ulimit> {
     let number =
         |text: &str| if matches!(text, "-1" | "unlimited") { Some(u64::MAX) } else { text.parse().ok() };
     let (soft, hard) = (number(soft)?, number(hard)?);
-    (ULIMITS.contains(&name) && soft <= hard).then(|| Ulimit { name: name.into(), soft, hard })
+    let kind = *Rlimit::ALL.iter().find(|kind| kind.name() == name)?;
+    (soft <= hard).then_some(Ulimit { kind, soft, hard })
+}
+
+/// The host path, the container's path, and whether it is writable.
+fn bind(text: &str) -> Option<(&str, &str, bool)> {
+    let (host, rest) = text.split_once(':')?;
+    let (path, options) = rest.split_once(':').unwrap_or((rest, "rw"));
+    // No container has an SELinux label, and every mount is private.
+    let are_known =
+        options.split(',').all(|it| matches!(it, "ro" | "rw" | "z" | "Z" | "private" | "rprivate"));
+    let writable = options.split(',').all(|it| it != "ro");
+    (are_known && host.starts_with('/') && path.starts_with('/')).then_some((host, path, writable))
 }
 
 fn signal(text: &str) -> Option<u32> {

@@ -34,7 +34,9 @@ impl Spec {
                 Some((volume.host.as_deref()?, mount.read_only != Some(true)))
             })
         });
-        of_app.chain(of_pod).filter(|(path, _)| path.starts_with('/'))
+        let of_docker =
+            self.as_app().and_then(crate::App::docker).into_iter().flat_map(crate::Docker::host_mounts);
+        of_app.chain(of_docker).chain(of_pod).filter(|(path, _)| path.starts_with('/'))
     }
 
     /// The first path on the agent that it mounts writable.

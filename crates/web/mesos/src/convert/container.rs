@@ -1,7 +1,6 @@
 //! ContainerInfo, URIs and secrets.
 
 use proffer_mesos_wire::v1::{self, container_info, docker_info, sandbox_path, volume_source};
-use proffer_types::host_access::{HostAccess, parse_cap_add, parse_cap_drop, parse_device};
 use proffer_types::network::{self, Membership};
 use proffer_types::{Resources, Role};
 use proffer_wire::common::v1 as pb;
@@ -62,7 +61,6 @@ pub(super) struct Builder<'a> {
 
 impl Builder<'_> {
     pub(super) fn apply(mut self, given: &v1::ContainerInfo) -> Result<(), BadField> {
-        given.hostname().clone_into(&mut self.container.hostname);
         self.container.terminal = given.tty_info.is_some();
         let named = given.network_infos.iter().find(|network| network.name.is_some());
         let is_bridge = |network: &v1::NetworkInfo| matches!(network.name(), "mesos-bridge" | "bridge");
@@ -86,12 +84,17 @@ impl Builder<'_> {
                 self.image(given.mesos.as_ref().and_then(|of| of.image.as_ref()))?
             }
         }
+        // As in an app, the parameters' mounts come last.
+        let of_parameters = std::mem::take(&mut self.container.volumes);
         given.volumes.iter().try_for_each(|volume| self.volume(volume))?;
-        given.linux_info.iter().try_for_each(|linux| self.linux(linux))?;
+        self.container.volumes.extend(of_parameters);
+        let of_parameters = std::mem::take(&mut self.container.rlimits);
         for limit in given.rlimit_info.iter().flat_map(|limits| &limits.rlimits) {
             let kind = limit.r#type().as_str_name().trim_start_matches("RLMT_").to_lowercase();
             self.container.rlimits.push(pb::Rlimit { kind, soft: limit.soft, hard: limit.hard });
         }
+        self.container.rlimits.retain(|limit| of_parameters.iter().all(|other| other.kind != limit.kind));
+        self.container.rlimits.extend(of_parameters);
         Ok(())
     }
 
@@ -109,57 +112,13 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn host_access(&mut self, docker: &v1::DockerInfo) -> Result<(), BadField> {
-        let values = |key: &str, parse: fn(&str) -> Result<String, String>| {
-            let given = docker.parameters.iter().filter(|parameter| parameter.key == key);
-            let parsed: Result<Vec<String>, String> =
-                given.map(|parameter| parse(&parameter.value)).collect();
-            parsed.map_err(|why| bad("container.docker.parameters", why))
-        };
-        let mut access = HostAccess::default();
-        access.devices = values("device", parse_device)?;
-        access.cap_add = values("cap-add", parse_cap_add)?;
-        access.cap_drop = values("cap-drop", parse_cap_drop)?;
-        access.privileged = docker.privileged();
-        access.host_pid = docker.parameters.iter().any(|it| it.key == "pid" && it.value == "host");
-        if access.is_elevated() {
-            self.container.set_users(pb::UserNamespace::Host);
-        }
-        self.spec.host_access = Some(to_proto::host_access(&access));
-        Ok(())
-    }
-
     /// `force_pull_image` always holds: the agent resolves a tag at every launch.
     fn docker(&mut self, docker: &v1::DockerInfo) -> Result<(), BadField> {
         unsupported([(!docker.volume_driver().is_empty(), "container.docker.volume_driver")])?;
-        self.host_access(docker)?;
         if docker.image.is_empty() {
             return Err(bad("container.docker.image", "must not be empty"));
         }
         self.container.image.clone_from(&docker.image);
-        for v1::Parameter { key, value } in &docker.parameters {
-            let pair = || {
-                value
-                    .split_once('=')
-                    .map_or_else(|| (value.clone(), String::new()), |(a, b)| (a.into(), b.into()))
-            };
-            match key.as_str() {
-                "device" | "cap-add" | "cap-drop" => {}
-                "pid" if value == "host" => {}
-                "env" => self.spec.env.extend([pair()]),
-                "label"
-                    if pair().0.starts_with("mesos.")
-                        || proffer_types::legacy::labels::is_reserved(&pair().0) => {}
-                "label" => self.spec.labels.extend([pair()]),
-                "user" => self.spec.user.clone_from(value),
-                "workdir" => self.container.working_directory.clone_from(value),
-                "hostname" => self.container.hostname.clone_from(value),
-                _ => {
-                    let why = format!("`{}` is not supported", super::display_name(key));
-                    return Err(bad("container.docker.parameters", why));
-                }
-            }
-        }
         match docker.network() {
             docker_info::Network::User if self.container.network() != pb::Network::Bridge => {
                 return Err(bad(
@@ -258,6 +217,17 @@ impl Builder<'_> {
                 )])?;
                 &host.path
             }
+            // Docker takes a name that is a path for a bind mount, whatever the driver.
+            Some((volume_source::Type::DockerVolume, source)) => {
+                let name = &source.docker_volume.as_ref().ok_or_else(missing)?.name;
+                if !name.starts_with('/') {
+                    return Err(bad(
+                        PATH,
+                        "there are no Docker volume drivers: use an absolute host path as the name",
+                    ));
+                }
+                name
+            }
             Some((volume_source::Type::Secret, source)) => {
                 let (role, name) = secret(source.secret.as_ref(), self.role, PATH)?;
                 // A bare name would be in /run/secrets, and Mesos means the sandbox.
@@ -272,7 +242,9 @@ impl Builder<'_> {
                 }
                 &sandbox.path
             }
-            Some(_) => return Err(bad(PATH, "only HOST_PATH, SANDBOX_PATH and SECRET are supported")),
+            Some(_) => {
+                return Err(bad(PATH, "only HOST_PATH, DOCKER_VOLUME, SANDBOX_PATH and SECRET are supported"));
+            }
         };
         // Mesos mounts a persistent volume into the sandbox. A second entry gives it a path in the image.
         if let Some(mount) = self.container.persistent.iter().find(|mount| mount.path == *from) {
@@ -297,27 +269,6 @@ impl Builder<'_> {
             }
         }
         self.container.group_volumes.push(pb::GroupVolume { name: from.replace('/', "_"), path, writable });
-        Ok(())
-    }
-
-    fn linux(&mut self, given: &v1::LinuxInfo) -> Result<(), BadField> {
-        unsupported([
-            (given.capability_info.is_some(), "container.linux_info.capability_info"),
-            (given.bounding_capabilities.is_some(), "container.linux_info.bounding_capabilities"),
-            (given.effective_capabilities.is_some(), "container.linux_info.effective_capabilities"),
-            (given.share_pid_namespace(), "container.linux_info.share_pid_namespace"),
-            (
-                given.seccomp.as_ref().is_some_and(|of| of.unconfined()),
-                "container.linux_info.seccomp.unconfined",
-            ),
-            (
-                given.ipc_mode() == v1::linux_info::IpcMode::ShareParent && self.parent.is_none(),
-                "container.linux_info.ipc_mode",
-            ),
-        ])?;
-        let profile = given.seccomp.as_ref().and_then(|seccomp| seccomp.profile_name.clone());
-        self.container.seccomp = profile.map(|profile| pb::Seccomp { profile, also: String::new() });
-        self.container.shm_bytes = u64::from(given.shm_size()) << 20;
         Ok(())
     }
 }

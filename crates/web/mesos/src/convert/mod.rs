@@ -7,6 +7,7 @@ pub(crate) mod framework;
 pub(crate) mod ids;
 pub(crate) mod offer;
 pub(crate) mod operation;
+mod parameters;
 pub(crate) mod resources;
 pub(crate) mod status;
 pub(crate) mod task;

@@ -14,7 +14,7 @@ use proffer_wire::{Malformed, from_proto, to_proto};
 use super::{BadField, bad, resources, unsupported};
 
 /// For a part of a path in proffer's messages, the Mesos field that it came from. The first match counts.
-const ORIGINS: [(&str, &str); 24] = [
+const ORIGINS: [(&str, &str); 26] = [
     (".executor_id", "executor.executor_id"),
     (".downloads", "command.uris"),
     (".secret_env", "command.environment"),
@@ -32,6 +32,8 @@ const ORIGINS: [(&str, &str); 24] = [
     (".ports", "container.port_mappings"),
     (".rlimits", "container.rlimit_info"),
     (".hostname", "container.hostname"),
+    (".run_options", "container.docker.parameters"),
+    (".pids_max", "container.docker.parameters"),
     (".container", "container"),
     (".burst", "limits"),
     (".kill_grace_ms", "kill_policy"),

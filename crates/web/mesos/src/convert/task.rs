@@ -11,7 +11,8 @@ use prost::Message;
 
 use super::container::{self, Builder};
 use super::{
-    BadField, bad, checks, display_name, from_label, label_list, label_map, nanos_to_ms, resources, to_label,
+    BadField, bad, checks, display_name, from_label, label_list, label_map, nanos_to_ms, parameters,
+    resources, to_label,
 };
 
 /// The label with a TaskInfo that has only what tools read back, in JSON.
@@ -190,15 +191,16 @@ impl Context<'_> {
         Ok(pb::TaskSpec {
             executor: Some(Box::new(executor)),
             data: handover.encode_to_vec().into(),
-            ..bare_spec(held)
+            ..base_spec(&TaskSpec { resources: held.clone(), ..TaskSpec::default() })
         })
     }
 
     fn process(&self, given: &Process<'_>, held: &Resources) -> Result<pb::TaskSpec, BadField> {
         let no_command = v1::CommandInfo::default();
         let command = given.command.unwrap_or(&no_command);
-        let mut spec = bare_spec(held);
-        let mut container = pb::Container::default();
+        let mut spec = base_spec(&parameters::spec(given.container, held, given.parent.is_some())?);
+        let mut container = spec.container.take().unwrap_or_default();
+        let (entrypoint, overrides) = (std::mem::take(&mut spec.argv), std::mem::take(&mut spec.env));
         for variable in command.environment.iter().flat_map(|environment| &environment.variables) {
             if variable.r#type() == v1::variable::Type::Secret {
                 let (role, name) =
@@ -208,6 +210,7 @@ impl Context<'_> {
                 spec.env.insert(variable.name.clone(), variable.value().to_owned());
             }
         }
+        spec.env.extend(overrides);
         container.downloads = command.uris.iter().map(container::download).collect::<Result<_, _>>()?;
         for resource in given.resources {
             container.persistent.extend(resources::volume(resource)?.map(|volume| pb::PersistentMount {
@@ -238,7 +241,11 @@ impl Context<'_> {
             }
             None => command.arguments.clone(),
         };
-        container.no_entrypoint = !container.image.is_empty() && !command.value().is_empty();
+        // Mesos makes the shell the entrypoint.
+        if !command.shell() || command.value().is_empty() {
+            spec.argv.splice(..0, entrypoint);
+        }
+        container.no_entrypoint |= !container.image.is_empty() && !command.value().is_empty();
         // The Docker containerizer leaves the user to the image.
         if !is_docker {
             self.set_user(command.user.as_ref().unwrap_or(&self.framework.user), &mut spec, &mut container);
@@ -288,12 +295,12 @@ impl Context<'_> {
 }
 
 /// The typed fields are present even if they are empty, so that no label is read in their place.
-fn bare_spec(held: &Resources) -> pb::TaskSpec {
+fn base_spec(spec: &TaskSpec) -> pb::TaskSpec {
     pb::TaskSpec {
-        resources: to_proto::resources(held),
+        labels: spec.labels.clone(),
         membership: Some(pb::NetworkMembership::default()),
-        host_access: Some(pb::HostAccess::default()),
-        ..Default::default()
+        host_access: Some(to_proto::host_access(&spec.host_access)),
+        ..to_proto::task_spec(spec)
     }
 }
 

@@ -99,7 +99,7 @@ fn refusals_name_the_mesos_field() {
             "container.docker.volume_driver",
         ),
         (
-            r#""container":{"type":"DOCKER","docker":{"image":"a","parameters":[{"key":"cap-add","value":"IPC_LOCK"}]}}"#,
+            r#""container":{"type":"DOCKER","docker":{"image":"a","parameters":[{"key":"cap-add","value":"MKNOD"}]}}"#,
             "container.docker.parameters",
         ),
         (r#""container":{"type":"DOCKER","docker":{"image":"UPPER"}}"#, "container.image"),
@@ -231,4 +231,52 @@ fn labels_and_discovery_are_kept_as_given() {
     ));
     let spec = spec_on(&isolated(), &task).unwrap();
     assert_eq!((task::labels(&spec), task::discovery(&spec)), (task.labels, task.discovery));
+}
+
+#[test]
+fn bad_docker_parameters_name_the_remedy() {
+    for (key, value, why) in [
+        ("volume", "data:/data", "persistent volume"),
+        ("volume", "/a:/b:rshared", "/HOST_PATH:/PATH"),
+        ("memory-swap", "1m", "raise it"),
+        ("group-add", "a:b", "a name or a number"),
+        ("privileged", "true", "not supported"),
+    ] {
+        let refused = spec(&confined(key, value)).unwrap_err();
+        assert!(refused.path == "container.docker.parameters" && refused.why.contains(why), "{refused}");
+    }
+}
+
+#[test]
+fn an_entrypoint_precedes_the_arguments_but_not_a_shell() {
+    for (command, argv) in
+        [(r#"{"shell":false,"arguments":["b"]}"#, "e b"), (r#"{"value":"a"}"#, "/bin/sh -c a")]
+    {
+        let spec = spec(&format!(r#"{},"command":{command}"#, confined("entrypoint", "e"))).unwrap();
+        assert_eq!((spec.argv.join(" "), spec.container.no_entrypoint), (argv.into(), true));
+    }
+}
+
+#[test]
+fn linux_info_needs_the_permission_for_what_it_adds() {
+    let linux = |fields: &str| {
+        spec(&format!(
+            r#""command":{{"value":"a"}},"container":{{"type":"MESOS","linux_info":{{{fields}}}}}"#
+        ))
+    };
+    let set = |field: &str| format!(r#""{field}":{{"capabilities":["CHOWN","NET_RAW"]}}"#);
+    for (fields, flags, privileged) in [
+        (set("effective_capabilities"), "--cap-add CHOWN --cap-add NET_RAW --cap-drop ALL", true),
+        (set("bounding_capabilities"), "--cap-add CHOWN --cap-drop ALL", false),
+        (r#""capability_info":{}"#.into(), "--cap-drop ALL", false),
+        (r#""share_pid_namespace":true"#.into(), "--pid host", true),
+    ] {
+        let spec = linux(&fields).unwrap();
+        let run_as = proffer_types::access::RunAs::of(&spec, "");
+        assert_eq!((spec.host_access.flags(), run_as.privileged), (flags.into(), privileged));
+    }
+    let unbounded = linux(&format!(r#"{},"bounding_capabilities":{{}}"#, set("capability_info")));
+    assert_eq!(unbounded.unwrap_err().path, "container.linux_info");
+    let container = linux(r#""seccomp":{"unconfined":true},"shm_size":2"#).unwrap().container;
+    assert_eq!((container.seccomp.profile.as_str(), container.shm_bytes), ("unconfined", 2 << 20));
 }

@@ -225,7 +225,7 @@ fn docker_parameters_and_deployment_labels_are_parsed() {
     let parameters = Value::from_iter(parameters.map(|(key, value)| json!({"key": key, "value": value})));
     let expected = DockerOptions {
         shm_bytes: Some(3 << 29),
-        ulimits: vec![Ulimit { name: "nofile".into(), soft: 5, hard: u64::MAX }],
+        ulimits: vec![Ulimit { kind: proffer_types::container::Rlimit::Nofile, soft: 5, hard: u64::MAX }],
         stop_signal: Some(2),
         tmpfs: vec![crate::Tmpfs { path: "/t".into(), bytes: Some(2048), ..Default::default() }],
         env: vec![("A".into(), "b=c".into())],
