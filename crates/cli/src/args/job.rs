@@ -125,7 +125,7 @@ pub(crate) enum Concurrency {
     Replace,
 }
 
-const REFUSED: [&str; 7] = ["name", "ports", "publish", "shm_size", "interactive", "tty", "detach"];
+const REFUSED: [&str; 6] = ["name", "ports", "publish", "interactive", "tty", "detach"];
 
 /// The hidden flags of `run` are parsed so that the refusal can say what to use instead.
 #[derive(Debug, Args)]

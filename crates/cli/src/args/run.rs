@@ -92,6 +92,9 @@ pub(crate) struct RunArgs {
     /// Size of /dev/shm, as in 256MiB. What is stored there counts as the task's memory.
     #[arg(long, value_name = "SIZE", value_parser = parse::size)]
     pub(crate) shm_size: Option<u64>,
+    /// A resource limit, up to the agent's own, as in nofile=65536 or memlock=-1 (unlimited). May be repeated.
+    #[arg(long, value_name = "KIND=SOFT[:HARD]")]
+    pub(crate) ulimit: Vec<proffer_marathon::Ulimit>,
     /// Download a file into the sandbox before the task starts, as in https://example.org/a.tar.gz#sha256=…,unpack. Options
     /// after `#`: sha256=… or unverified; unpack; executable; path=…. May be repeated.
     #[arg(long, value_name = "URL#sha256=…", value_parser = parse::download)]

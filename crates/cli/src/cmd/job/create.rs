@@ -63,7 +63,11 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         (run.tty, "--tty", "use `proffer exec -it TASK` once it runs"),
         (run.ports.is_some(), "--ports", no_ports),
         (!run.publish.is_empty(), "--publish", no_ports),
-        (run.shm_size.is_some(), "--shm-size", "Metronome's JSON has no such field"),
+        (
+            run.shm_size.is_some() && run.image.is_none(),
+            "--shm-size without --image",
+            "omit it: the default is half of the node's memory",
+        ),
         (
             run.download.iter().any(|file| !file.path.is_empty()),
             "--download with path",
@@ -169,6 +173,10 @@ mod tests {
         });
         assert_eq!(job(&format!("a --image postgres:17 {flags}")).unwrap()["run"], expected);
         let docker = |flags| job(&format!("a --image i {flags}")).unwrap()["run"]["docker"].take();
+        assert_eq!(
+            docker("--ulimit memlock=-1 --shm-size 1MiB")["parameters"],
+            json!([{"key": "ulimit", "value": "memlock=-1:-1"}, {"key": "shm-size", "value": "1048576"}])
+        );
         assert_eq!(docker("--no-init"), json!({"image": "i"}));
         assert_eq!(docker("-w /w"), json!({"image": "i", "parameters": [{"key": "workdir", "value": "/w"}]}));
     }
@@ -181,6 +189,7 @@ mod tests {
             ("--max-failures 2", "--array"),
             ("-t", "--tty"),
             ("--shm-size 1MiB", "--shm-size"),
+            ("--ulimit memlock=-1", "--image"),
             ("--hostname h", "--image"),
             ("--download http://files/a#unverified,path=b", "path"),
             ("--timezone Asia/Tokyo", "--cron"),

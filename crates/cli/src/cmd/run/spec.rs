@@ -82,6 +82,7 @@ fn container(args: &RunArgs) -> Result<Container, Failure> {
         secret_env: args.secret_env.clone(),
         stop_signal: args.stop_signal.unwrap_or(0),
         shm_bytes: args.shm_size.unwrap_or(0),
+        rlimits: args.ulimit.iter().map(proffer_marathon::Ulimit::entry).collect(),
         secrets: args.secret.clone(),
         volumes,
         persistent,
@@ -123,6 +124,13 @@ mod tests {
         assert_eq!((spec.argv.len(), spec.container.stop_signal), (0, 2));
         let wrong = self::args(&["--network", "none", "-p", "80", "--", "x"]);
         assert!(self::spec(&wrong).is_err());
+    }
+
+    #[test]
+    fn a_ulimit_sets_both_limits() {
+        let limits = spec(&args(&["--ulimit", "memlock=-1", "--", "x"])).unwrap().container.rlimits;
+        let limit = limits[&proffer_types::container::Rlimit::Memlock];
+        assert_eq!((limit.soft, limit.hard), (u64::MAX, Some(u64::MAX)));
     }
 
     #[test]

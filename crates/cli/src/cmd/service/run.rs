@@ -64,6 +64,7 @@ pub(in crate::cmd) fn refuse(what: &str, run: &RunArgs, own: &[Refusal]) -> Resu
         (needs_image(run.hostname.is_some()), "--hostname without --image", "add --image"),
         (needs_image(run.stop_signal.is_some()), "--stop-signal without --image", "add --image"),
         (needs_image(in_memory().count() > 0), "a memory volume without --image", "add --image"),
+        (needs_image(!run.ulimit.is_empty()), "--ulimit without --image", "run `ulimit` in the command"),
         (needs_image(run.no_init), "--no-init without --image", "add --image"),
         (
             run.no_entrypoint && run.command.is_empty(),
@@ -155,6 +156,9 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
     let mut parameters =
         vec![("workdir", run.workdir.clone()), ("hostname", run.hostname.clone()), ("stop-signal", signal)];
     parameters.push(("pid", run.pid.clone()));
+    parameters.extend(run.ulimit.iter().map(|limit| ("ulimit", Some(limit.to_string()))));
+    // A job has no `linuxInfo`.
+    parameters.push(("shm-size", run.shm_size.filter(|_| service.is_none()).map(|bytes| bytes.to_string())));
     for (key, values) in [("device", &run.device), ("cap-add", &run.cap_add), ("cap-drop", &run.cap_drop)] {
         parameters.extend(values.iter().map(|value| (key, Some(value.clone()))));
     }
