@@ -31,7 +31,7 @@ pub(crate) const SERVICE: Keys = Keys {
             ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
             depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
             stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends security_opt \
-            read_only extra_hosts sysctls platform dns dns_opt dns_search",
+            read_only extra_hosts sysctls platform dns dns_opt dns_search ipc runtime group_add memswap_limit",
     ignored: &[
         ("logging", "the agent keeps the output for `proffer service logs`"),
         ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
@@ -40,8 +40,6 @@ pub(crate) const SERVICE: Keys = Keys {
     refused: &[
         ("device_cgroup_rules", "remove it, and list the devices under devices"),
         ("volumes_from", "mount the same named volume in both services"),
-        ("ipc", "remove it, or define the containers as a pod in Marathon's JSON"),
-        ("runtime", "remove it; for NVIDIA's runtime, write `gpus: 1`"),
         ("isolation", "remove it, and use a Linux image for the agents' CPU architecture"),
         ("external_links", "use a name that DNS resolves, or a network alias"),
         ("domainname", "put the whole name into hostname"),
@@ -50,10 +48,9 @@ pub(crate) const SERVICE: Keys = Keys {
             "post_start pre_start pre_stop",
             "run the command in the entrypoint, or as a service that others wait for",
         ),
-        ("group_add", "add the user to the group in the image, or set user to UID:GID"),
         (
             "cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpu_shares mem_swappiness \
-             memswap_limit oom_kill_disable oom_score_adj blkio_config storage_opt",
+             oom_kill_disable oom_score_adj blkio_config storage_opt",
             "remove it, and set CPUs and memory in deploy.resources",
         ),
         (

@@ -68,7 +68,16 @@ pub(crate) fn amounts(service: &Field<'_>, is_job: bool) -> Value {
             definition["resourceLimits"][key] = limit[at].map_or_else(|| "unlimited".into(), number);
         }
     }
-    let gpus = gpus(&service.get("gpus")).saturating_add(gpus(&reservations.get("devices")));
+    let mut gpus = gpus(&service.get("gpus")).saturating_add(gpus(&reservations.get("devices")));
+    let runtime = service.get("runtime");
+    match runtime.text().as_deref() {
+        Some("nvidia") if gpus == 0 => {
+            runtime.warn("states no number of GPUs, so the service gets 1; set gpus for more");
+            gpus = 1;
+        }
+        None | Some("" | "runc" | "nvidia") => {}
+        Some(_) => runtime.refuse("is supported only as `nvidia` or `runc`", "remove it"),
+    }
     if gpus > 0 {
         definition["gpus"] = gpus.into();
     }
@@ -80,8 +89,10 @@ fn gpus(field: &Field<'_>) -> u32 {
     let number = |count: &Field<'_>| {
         // Compose takes all GPUs of the machine if there is no count.
         if count.value.is_null() || count.value == "all" || count.value == -1 {
-            count.refuse("asks for all GPUs", "write a number: agents differ in how many they have");
-            return 0;
+            count.warn(
+                "asks for all GPUs and gets 1, because agents differ in how many they have; write a number",
+            );
+            return 1;
         }
         count.count().unwrap_or(0)
     };
@@ -133,8 +144,13 @@ impl Parameters {
                 parameters.add(&field, flag, text);
             }
         }
-        if let Some(bytes) = service.get("shm_size").bytes() {
-            parameters.add(&service.get("shm_size"), "shm-size", bytes.to_string());
+        for (key, flag) in [("shm_size", "shm-size"), ("memswap_limit", "memory-swap")] {
+            if let Some(bytes) = service.get(key).bytes() {
+                parameters.add(&service.get(key), flag, bytes.to_string());
+            }
+        }
+        for group in service.get("group_add").items() {
+            parameters.add(&group, "group-add", group.text().unwrap_or_default());
         }
         let pids =
             [service.get("pids_limit"), service.get("deploy").get("resources").get("limits").get("pids")];
@@ -194,7 +210,7 @@ impl Parameters {
         for item in service.get("cap_add").items() {
             let name = item.text().unwrap_or_default().to_uppercase();
             let remedy = match name.trim_start_matches("CAP_") {
-                "IPC_LOCK" | "SYS_RESOURCE" => "remove it, and raise the limit under ulimits",
+                "SYS_RESOURCE" => "remove it, and raise the limit under ulimits",
                 "MKNOD" => "remove it, and list the device under devices",
                 "ALL" => "list the capabilities, or write `privileged: true`",
                 name => {
@@ -221,6 +237,18 @@ impl Parameters {
                     "remove it, or choose a seccomp profile in x-proffer.container.linuxInfo",
                 );
             }
+        }
+        let ipc = service.get("ipc");
+        match ipc.text().as_deref() {
+            None | Some("" | "private" | "shareable") => {}
+            // Files for PyTorch set it only to avoid Docker's 64 MiB.
+            Some("host") => {
+                ipc.warn("is ignored: /dev/shm is private, and by default half of the node's memory")
+            }
+            Some(_) => ipc.refuse(
+                "is not supported",
+                "remove it, or define the containers as a pod in Marathon's JSON",
+            ),
         }
         let pid = service.get("pid");
         match pid.text().as_deref() {

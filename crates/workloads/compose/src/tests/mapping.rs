@@ -108,6 +108,23 @@ fn gpus_devices_and_privileges_are_passed_on() {
 }
 
 #[test]
+fn a_usual_gpu_service_is_accepted() {
+    for (keys, gpus, warning) in [
+        ("runtime: nvidia", 1, "runtime: states no number"),
+        ("gpus: all", 1, "gpus: asks for all"),
+        ("runtime: nvidia, gpus: 2", 2, "ipc: is ignored"),
+    ] {
+        let file =
+            web(&format!("{keys}, ipc: host, cap_add: [IPC_LOCK], group_add: [video, 7], memswap_limit: -1"));
+        file.assert_warns(&format!("services.web.{warning}"));
+        let app = file.app("web");
+        let values =
+            app["container"]["docker"]["parameters"].as_array().unwrap().iter().map(|it| &it["value"]);
+        assert_eq!(json!([app["gpus"], Vec::from_iter(values)]), json!([gpus, ["video", "7", "IPC_LOCK"]]));
+    }
+}
+
+#[test]
 fn process_settings_become_docker_parameters() {
     let app = web(
         "entrypoint: /bin/app -v, command: [run], working_dir: /srv, hostname: h, stop_signal: SIGINT, shm_size: 64mb, \
