@@ -147,6 +147,11 @@ impl Builder<'_> {
             &id,
             agent.map_or(&offer.hostname, |agent| &agent.address),
         );
+        if !task_spec::has_variable(&spec, task_spec::APP_ID) {
+            // Metronome makes an app of each run.
+            let path = want.definition.job.id.replace('.', "/");
+            env.insert(task_spec::APP_ID.into(), format!("/{path}/{}", launch.name.run));
+        }
         env.extend(launch.env.iter().map(|(name, value)| ((*name).to_owned(), value.clone())));
         env.extend(want.run.env.clone());
         let task = TaskLaunch {

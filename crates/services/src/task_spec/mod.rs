@@ -31,6 +31,7 @@ const SANDBOX: &str = "/mnt/proffer/sandbox";
 const MESOS_SANDBOX: &str = "/mnt/mesos/sandbox";
 /// Servers in images expect more open files than 1,024. This is the kernel's default hard limit, so no agent refuses it.
 const IMAGE_OPEN_FILES: u64 = 4_096;
+pub(crate) const APP_ID: &str = "MARATHON_APP_ID";
 /// Marathon leaves longer labels out of the environment.
 const LABEL_BYTES_MAX: usize = 512;
 const ARCHIVES: [&str; 10] =
@@ -119,13 +120,13 @@ pub(crate) fn build(
     instance(&service.spec, service.last_config_change_at, number, ports, contained)
 }
 
-/// The spec of a job's tasks. It has no DNS names, and none of the variables that describe an app.
+/// The spec of a job's tasks. It has no DNS names. As under Metronome, it has an app's variables, but [`APP_ID`] is set at launch.
 pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> Result<TaskSpec, Invalid> {
     let (spec, policy) = definition.meaning().map_err(Clone::clone)?;
     let tasks = instance(spec, Version(0), 0, &[], contained);
     let mut task = tasks.map_err(|invalid| definition.job.relocate(invalid))?.swap_remove(0);
     let is_own = |name: &str| spec.as_app().is_some_and(|app| app.env.contains_key(name));
-    task.env.retain(|name, _| !name.starts_with("MARATHON_APP_") || is_own(name));
+    task.env.retain(|name, _| !(name == APP_ID || name.starts_with("MARATHON_APP_LABEL")) || is_own(name));
     task.discovery = Default::default();
     if let Some(mut membership) = task.membership.clone() {
         // Only the label's aliases: a job must not share the name of a service.
@@ -133,7 +134,12 @@ pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> 
         task.join_network(&membership);
     }
     task.max_completion_ms = policy.timeout_ms.unwrap_or(0);
-    Ok(task)
+    let mut labelled = task.clone();
+    labelled
+        .env
+        .extend(label_variables(&definition.job.labels).into_iter().filter(|(name, _)| !is_own(name)));
+    // A job may have more labels than fit into a spec.
+    Ok(validated(labelled).unwrap_or(task))
 }
 
 fn roles(spec: &Spec) -> Result<Vec<Role>, Invalid> {
@@ -332,15 +338,9 @@ impl Context<'_> {
             );
             task.join_network(&membership);
         }
-        let short = |(key, value): &(&String, &String)| key.len().max(value.len()) < LABEL_BYTES_MAX;
-        let mut keys = Vec::new();
         add_files(&mut task.container, labels);
-        for (key, value) in labels.public().filter(short).filter(|(_, value)| !value.contains('\0')) {
-            keys.push(variable_name(key));
-            task.env.insert(format!("MARATHON_APP_LABEL_{}", variable_name(key)), value.clone());
-        }
-        set(&mut task, "MARATHON_APP_LABELS", keys.join(" "));
-        set(&mut task, "MARATHON_APP_ID", self.id);
+        task.env.extend(label_variables(labels));
+        set(&mut task, APP_ID, self.id);
         set(&mut task, "MARATHON_APP_VERSION", self.config);
         // Without a mount namespace the sandbox has no fixed path, but it is the working directory.
         set(&mut task, "MESOS_SANDBOX", if self.contained { SANDBOX } else { "." });
@@ -408,6 +408,17 @@ impl Context<'_> {
         }
         Ok(())
     }
+}
+
+fn label_variables(labels: &ParsedLabels) -> BTreeMap<String, String> {
+    let short = |(key, value): &(&String, &String)| key.len().max(value.len()) < LABEL_BYTES_MAX;
+    let (mut keys, mut env) = (Vec::new(), BTreeMap::new());
+    for (key, value) in labels.public().filter(short).filter(|(_, value)| !value.contains('\0')) {
+        keys.push(variable_name(key));
+        env.insert(format!("MARATHON_APP_LABEL_{}", variable_name(key)), value.clone());
+    }
+    env.insert("MARATHON_APP_LABELS".into(), keys.join(" "));
+    env
 }
 
 /// Adds the files among `labels`, in place of earlier ones with the same path.
@@ -564,6 +575,10 @@ fn expose_sandbox(task: &mut TaskSpec, starts_there: bool) {
     }
 }
 
+pub(crate) fn has_variable(task: &TaskSpec, name: &str) -> bool {
+    task.env.contains_key(name) || task.container.secret_env.iter().any(|secret| secret.variable == name)
+}
+
 /// The variables that differ between the tasks of one spec. The definition's own take precedence.
 pub(crate) fn launch_env(
     task: &TaskSpec,
@@ -571,10 +586,8 @@ pub(crate) fn launch_env(
     task_id: &str,
     host: &str,
 ) -> BTreeMap<String, String> {
-    let is_set = |name: &str| {
-        task.env.contains_key(name) || task.container.secret_env.iter().any(|secret| secret.variable == name)
-    };
     let host = (!labels.settings().plain_env).then_some(("HOST", host));
-    let unset = host.into_iter().chain([("MESOS_TASK_ID", task_id)]).filter(|(name, _)| !is_set(name));
+    let unset =
+        host.into_iter().chain([("MESOS_TASK_ID", task_id)]).filter(|(name, _)| !has_variable(task, name));
     unset.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }

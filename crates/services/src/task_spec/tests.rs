@@ -375,3 +375,25 @@ fn apps_and_jobs_have_the_same_docker_parameters() {
     let docker = json!({"image": "a", "parameters": [{"key": "volume", "value": "/srv:/data"}]});
     assert!(spec(json!({"labels": {"PROFFER_PINNED": "true"}, "container": {"docker": docker}})).is_pinned());
 }
+
+#[test]
+fn a_job_has_the_variables_of_an_app() {
+    let task = |labels: Value| {
+        let run = json!({"cmd": "x", "mem": 64, "env": {"MARATHON_APP_LABEL_B": "own"}});
+        let job = json!({"id": "a", "labels": labels, "run": run});
+        let job = proffer_jobs::parse_job(&job, None, &proffer_jobs::Zones::none()).unwrap().job;
+        of_job(&proffer_jobs::Definition::new(job, role("shop")), true).unwrap()
+    };
+    let memory = ("MARATHON_APP_RESOURCE_MEM", "64.0");
+    assert_env(
+        &task(json!({"a": "1", "b": "2", "PROFFER_FILE:/f": "private"})),
+        &[
+            memory,
+            ("MARATHON_APP_LABELS", "A B"),
+            ("MARATHON_APP_LABEL_A", "1"),
+            ("MARATHON_APP_LABEL_B", "own"),
+        ],
+    );
+    let large = task((0..200).map(|n| (format!("l{n}"), "x".repeat(500))).collect());
+    assert_env(&validated(large).unwrap(), &[memory]);
+}

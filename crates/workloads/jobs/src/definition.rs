@@ -133,7 +133,8 @@ struct Placement {
 struct Constraint {
     attribute: String,
     operator: Operator,
-    value: String,
+    /// Never `None` in a parsed job.
+    value: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -226,6 +227,16 @@ impl Job {
     /// The ids of the jobs that it depends on.
     pub fn parents(&self) -> impl Iterator<Item = &str> {
         self.dependencies.iter().map(|parent| parent.id.as_str())
+    }
+
+    /// Removes the constraints without a value, which Metronome accepts and ignores.
+    pub(crate) fn drop_empty_constraints(&mut self) -> Vec<Warning> {
+        let constraints = &mut self.run.placement.constraints;
+        let empty = constraints.iter().enumerate().filter(|(_, it)| it.value.is_none());
+        let paths = empty.map(|(index, _)| format!("/run/placement/constraints({index})"));
+        let warnings = paths.map(|path| Warning::new(path, "has no value, so it is ignored")).collect();
+        constraints.retain(|it| it.value.is_some());
+        warnings
     }
 
     /// The app whose instance is an attempt of this job, so that both have the same rules and the same tasks.

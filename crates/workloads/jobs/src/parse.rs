@@ -29,8 +29,9 @@ pub fn parse_job(value: &Value, id: Option<&str>, zones: &Zones) -> Result<Parse
 }
 
 fn parse(value: &Value, id: Option<&str>, zones: &Zones) -> Result<Parsed, Invalid> {
-    let (job, mut warnings): (Job, _) = read_lenient(&edited(value, id, &OTHER_KEYS))?;
+    let (mut job, mut warnings): (Job, _) = read_lenient(&edited(value, id, &OTHER_KEYS))?;
     check_id(&job.id)?;
+    warnings.extend(job.drop_empty_constraints().into_iter().take(proffer_marathon::limits::PROBLEMS));
     let (run, policy) = (&job.run, job.policy()?);
     let size = serde_json::to_vec(&job).map_or(0, |bytes| bytes.len());
     let parents = BTreeSet::from_iter(job.parents());

@@ -88,3 +88,14 @@ fn only_editors_read_the_files_of_a_job() {
         assert_eq!(world.define(&bodies[1]).is_ok(), is_editor);
     }
 }
+
+#[test]
+fn a_constraint_without_a_value_is_ignored_with_a_warning() {
+    let parse = |constraints: Value| {
+        let job = json!({"id": "a", "run": {"cmd": "x", "placement": {"constraints": constraints}}});
+        parse_job(&job, None, &Zones::none()).unwrap()
+    };
+    let parsed = parse(json!([{"attribute": "rack", "operator": "EQ"}]));
+    assert_eq!(parsed.job, parse(json!([])).job);
+    assert_eq!(parsed.warnings[0].path, "/run/placement/constraints(0)");
+}
