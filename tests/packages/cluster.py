@@ -180,4 +180,6 @@ class Cluster:
             assert self.call(name, "--help").returncode != 0, "its command is gone"
         for kind, args in [("packages", ["package", "list", "--all"]), ("tasks", ["ps"]), ("volumes", ["volume", "list"])]:
             assert self.json(*args)[kind] == [], kind
-        assert self.json("reservation", "list")["reservations"] == []
+        # The static one is for the edge proxy.
+        reserved = [one for one in self.json("reservation", "list")["reservations"] if one["dynamic"]]
+        assert not reserved, reserved
