@@ -15,8 +15,8 @@ use crate::{interrupt, workspace};
 const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 const START_LIMIT: Duration = Duration::from_secs(30);
 const RECIPES: &str = "tests/packages/images";
-/// The tests that have no recipe of their own, with those that they use.
-const SHARED: [(&str, &[&str]); 10] = [
+/// The tests that use recipes with other names, and those recipes.
+const SHARED: [(&str, &[&str]); 11] = [
     ("crime-demo", &["influxdb", "kafka", "redis", "spark"]),
     ("crime-demo-stores", &["cassandra", "hdfs", "influxdb", "kafka", "spark"]),
     ("hadoop", &["hdfs"]),
@@ -27,6 +27,7 @@ const SHARED: [(&str, &[&str]); 10] = [
     ("released", &["cassandra", "hdfs", "kafka", "postgresql", "redis"]),
     ("kafka-network", &["kafka"]),
     ("manual", &["kafka", "spark"]),
+    ("storm", &["jdk", "kafka", "zookeeper"]),
 ];
 const TOOLS: [Needed; 6] = [
     ("mmdebstrap", "mmdebstrap", "to build test images"),
@@ -148,7 +149,9 @@ fn selected(names: &[String]) -> Result<Vec<String>> {
     let stems = files.filter_map(|file| Some(file.file_name().to_str()?.strip_suffix(".sh")?.to_owned()));
     let mut all: Vec<String> = stems.filter(|name| name != "build").collect();
     all.sort();
-    let known: Vec<&str> = all.iter().map(String::as_str).chain(SHARED.map(|(name, _)| name)).collect();
+    let mut known: Vec<&str> = all.iter().map(String::as_str).chain(SHARED.map(|(name, _)| name)).collect();
+    known.sort_unstable();
+    known.dedup();
     if let Some(unknown) = names.iter().find(|name| !known.contains(&name.as_str())) {
         bail!("there is no test image for `{unknown}`; choose from {}", known.join(", "));
     }

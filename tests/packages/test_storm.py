@@ -1,0 +1,85 @@
+"""A topology counts every record of a Kafka topic at least once, through the loss of Nimbus and of the supervisors."""
+
+import base64
+import subprocess
+import threading
+from pathlib import Path
+
+from cluster import PROFFER, Cluster, until
+
+GREETING = "it's 100%, [a+b] $HOME"
+
+with Cluster() as cluster:
+    sent: list[int] = []
+    counted: set[int] = set()
+    finished = threading.Event()
+
+    def produce() -> None:
+        while not finished.wait(0.05):
+            print(len(sent), file=producer.stdin, flush=True)
+            sent.append(len(sent))
+
+    def consume() -> None:
+        for line in consumer.stdout or []:
+            counted.add(int(line.split()[0]))
+
+    def catch_up(more: int = 100) -> None:
+        wanted = range(len(sent) + more)
+        until(f"the counts of {len(wanted)} records", lambda: counted.issuperset(wanted))
+
+    def pod(*args: str) -> None:
+        cluster.run("package", "pod", "storm", *args, "--timeout=15m")
+
+    def workers() -> list[int]:
+        tasks = [one["task"] for one in cluster.pods("storm") if one["type"] == "supervisor" and one["task"]]
+        return [int(cluster.call("exec", task, "--", "pgrep", "-cf", "storm.LogWriter").stdout) for task in tasks]
+
+    cluster.install("kafka", "broker.count=1", "broker.mem=1024")
+    for topic in ("records", "counts"):
+        cluster.run("kafka", "topic", "create", topic, "--partitions=2")
+    cluster.install("storm", 'settings=["nimbus.monitor.freq.secs: 3"]')
+    jar = str(cluster.dir / "my count.jar")
+    task = cluster.pod("storm", "nimbus-0")["task"]
+    Path(jar).write_bytes(base64.b64decode(cluster.run("exec", task, "--", "base64", "/apache-storm/examples/count.jar")))
+    submit = ("storm", "submit", "--conf=topology.workers=2", f"--conf=greeting={GREETING}", jar, "Count", *cluster.addresses("kafka", "broker"))
+    cluster.run(*submit)
+    cluster.answered("storm")
+    again = cluster.call(*submit)
+    assert again.returncode == 1 and "already exists" in again.stderr, again
+
+    producer = subprocess.Popen([PROFFER, "kafka", "topic", "produce", "records"], env=cluster.env, stdin=subprocess.PIPE, text=True)
+    consumer = subprocess.Popen([PROFFER, "kafka", "topic", "consume", "counts"], env=cluster.env, stdout=subprocess.PIPE, text=True)
+    feeder = threading.Thread(target=produce, daemon=True)
+    feeder.start()
+    threading.Thread(target=consume, daemon=True).start()
+    catch_up()
+    assert workers() == [1, 1]
+    logs = cluster.call("logs", cluster.pod("storm", "supervisor-0")["task"])
+    assert any(":count-1-" in line and line.endswith(f" greeting: {GREETING}") for line in logs.stderr.splitlines())
+
+    cluster.kill("storm", "nimbus-0")
+    pod("stop", "nimbus", "0")
+    catch_up()
+    # The workers hold the records since the last tick. One supervisor returns empty, and needs the jar from Nimbus's volume.
+    cluster.kill("storm", "supervisor-0")
+    pod("stop", "supervisor", "1")
+    pod("start", "nimbus", "0")
+    catch_up()
+    until("both workers", lambda: workers() == [2])
+    finished.set()
+    feeder.join()
+    producer.communicate()
+    catch_up(0)
+    consumer.terminate()
+    print(f"all {len(sent)} records are counted")
+
+    cluster.run("storm", "rebalance", "count", "-w", "0", "-n", "1")
+    until("one worker", lambda: workers() == [1])
+    assert "count " in cluster.run("storm", "list")
+    # Without the jar, Nimbus still has to lead.
+    pod("replace", "nimbus", "0", "--accept-data-loss", "--delete-data", "--yes")
+    cluster.settle("storm")
+    cluster.run(*submit)
+    cluster.run("storm", "kill", "count", "-w", "0")
+    until("no topology", lambda: "No topologies" in cluster.run("storm", "list"))
+    cluster.uninstall("storm", "zookeeper", "kafka")
