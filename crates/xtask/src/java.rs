@@ -16,6 +16,18 @@ use crate::{install, interrupt};
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 const PLAIN: [&str; 2] = ["org.apache.mesos:mesos:1.11.0", "com.google.protobuf:protobuf-java:3.5.0"];
 const SHADED: [&str; 1] = ["org.apache.mesos:mesos:1.11.0:jar:shaded-protobuf"];
+/// A release of each earlier series of Mesos, by the version of protobuf that it depends on.
+const OLDER: [(&str, &[&str]); 3] = [
+    ("2.6.1", &["1.0.0", "1.1.0", "1.2.0", "1.3.1"]),
+    ("3.3.0", &["1.4.0"]),
+    ("3.5.0", &["1.5.0", "1.6.1", "1.7.0", "1.8.0", "1.9.0", "1.10.0"]),
+];
+const FENZO: [&str; 2] = ["com.netflix.fenzo:fenzo-core:1.0.1", "org.slf4j:slf4j-api:1.7.10"];
+/// Classes of Mesos 1.11 that the drivers' jars contain. `MesosJar.java` has the reason.
+const COPIED: [&str; 2] = [
+    "org/apache/mesos/scheduler/Protos$OfferConstraints.class",
+    "org/apache/mesos/scheduler/Protos$OfferConstraintsOrBuilder.class",
+];
 /// It contains the shaded jar of Mesos 1.4.3.
 const SPARK: &str = "pyspark==3.5.3";
 /// For tools that run for a second or two.
@@ -51,15 +63,16 @@ pub(crate) fn lint() -> Result<()> {
     compile("lint", &sources, &fetch(&PLAIN)?, &["-Werror"]).map(drop)
 }
 
-/// Tests the plain jar on a secured cluster, and the shaded one on an insecure cluster.
-pub(crate) fn test(built: &[Built]) -> Result<Report> {
+/// Tests the plain jar on a secured cluster, and the shaded one on an insecure cluster. `long` adds older Mesos jars there,
+/// and Fenzo.
+pub(crate) fn test(built: &[Built], long: bool) -> Result<Report> {
     let mut report = Report::default();
     if let Err(why) = tools() {
         println!("Java drivers: skipped: {why:#}");
         report.skip("Java drivers", &format!("{why:#}"));
         return Ok(report);
     }
-    match test_jars(cli(built)?, &mut report) {
+    match test_jars(cli(built)?, long, &mut report) {
         Err(error) if interrupt::asked() => return Err(error),
         Err(error) => {
             println!("Java drivers: {error:#}");
@@ -70,26 +83,57 @@ pub(crate) fn test(built: &[Built]) -> Result<Report> {
     Ok(report)
 }
 
-fn test_jars(cli: &Path, report: &mut Report) -> Result<()> {
+fn test_jars(cli: &Path, long: bool, report: &mut Report) -> Result<()> {
     let [plain, shaded] = build(&default_out())?;
-    let plain = [vec![plain], fetch(&PLAIN)?].concat();
-    let shaded = [vec![shaded], fetch(&SHADED)?].concat();
-    let tests = compile("tests", &sources("java/test/driver")?, &plain, &[])?;
-    for (cluster, mut jars) in [("secured", plain), ("insecure", shaded)] {
+    let jars =
+        |driver: &PathBuf, artifacts: &[&str]| anyhow::Ok([vec![driver.clone()], fetch(artifacts)?].concat());
+    let older = |mesos: &str, protobuf: &str| {
+        let mesos = format!("org.apache.mesos:mesos:{mesos}");
+        jars(&plain, &[&mesos, &format!("com.google.protobuf:protobuf-java:{protobuf}")])
+    };
+    let tests = compile("tests", &sources("java/test/driver")?, &jars(&plain, &PLAIN)?, &[])?;
+    let mut run = |name: &str, mut jars: Vec<PathBuf>, main: Main| {
         jars.push(tests.clone());
         let mut java = Command::new(workspace::root().join("tests/isolate.sh"));
-        java.args(["--disk", "java"]).env("PATH", install::path());
-        java.args(QUICK_START).arg("-cp").arg(class_path(&jars)?).arg("org.apache.mesos.DriverTest");
-        java.arg(cli).arg(cluster).env_remove("PROFFER_TOKEN").env_remove("PROFFER_MASTER");
+        java.args(matches!(main, Main::Cluster(_)).then_some("--disk")).arg("java");
+        java.args(QUICK_START).arg("-cp").arg(class_path(&jars)?);
+        match main {
+            Main::Cluster(kind) => java.arg("org.apache.mesos.DriverTest").arg(cli).arg(kind),
+            Main::Steps(steps) => java.arg("org.apache.mesos.JarTest").args(steps.split(' ')),
+        };
+        java.env("PATH", install::path()).env_remove("PROFFER_TOKEN").env_remove("PROFFER_MASTER");
         let (ended, text) = process::text(java, LIMIT, Read::Both)?;
-        let name = format!("Java drivers, {cluster} cluster");
+        let name = format!("Java drivers, {name}");
         if !ended.ok() {
             print!("{text}");
         }
         println!("{name}: {} ({:.1} s)", ended.how(), ended.took.as_secs_f64());
         report.add_one(&name, ended.ok());
+        anyhow::Ok(())
+    };
+    run("secured cluster", jars(&plain, &PLAIN)?, Main::Cluster("secured"))?;
+    run("insecure cluster", jars(&shaded, &SHADED)?, Main::Cluster("insecure"))?;
+    run("offer constraints", jars(&plain, &PLAIN)?, Main::Steps("reflect constrain"))?;
+    run("relocated protobuf", jars(&plain, &SHADED)?, Main::Steps("constrain reflect"))?;
+    run("early reflection", older("1.9.0", "3.5.0")?, Main::Steps("reflect launch"))?;
+    run("protobuf 2", older("1.0.0", "2.6.1")?, Main::Steps("launch reflect"))?;
+    run("unusable jar", older("0.21.0", "2.6.1")?, Main::Steps("refused"))?;
+    if long {
+        run("unsupported jar", older("0.28.2", "2.6.1")?, Main::Steps("launch warned"))?;
+        for (protobuf, versions) in OLDER {
+            for mesos in versions {
+                run(&format!("Mesos {mesos}"), older(mesos, protobuf)?, Main::Cluster("insecure"))?;
+            }
+        }
+        run("Fenzo", jars(&plain, &[&PLAIN[..], &FENZO].concat())?, Main::Cluster("fenzo"))?;
     }
     Ok(())
+}
+
+/// The main class of a test, with its arguments.
+enum Main {
+    Cluster(&'static str),
+    Steps(&'static str),
 }
 
 /// The part `spark` of the long tests.
@@ -118,8 +162,7 @@ pub(crate) fn test_spark(built: &[Built]) -> Result<Report> {
     archive(&compile("job", &sources("java/test/spark")?, &jars, &["-proc:none", "-Xlint:none"])?, &job)?;
     let mut test = Command::new("python3");
     test.arg("-Bu").arg(workspace::root().join("java/test/spark/test_spark.py"));
-    // Spark binds to the host name of an offer.
-    test.arg(cli(built)?).arg("--hostname=127.0.0.1").args([home, shaded, job]);
+    test.arg(cli(built)?).arg("--resources=cpus:1.5;mem:2GiB").args([home, shaded, job]);
     test.env("PYTHONPATH", workspace::root().join("tests/packages"));
     let ended = process::show(test, LIMIT)?;
     println!("spark: {} ({:.0} s)", ended.how(), ended.took.as_secs_f64());
@@ -142,7 +185,12 @@ fn build(out: &Path) -> Result<[PathBuf; 2]> {
     let sources = sources("java/src")?;
     let one = |name: &str, artifacts: &[&str]| -> Result<PathBuf> {
         let jar = out.join(format!("{name}.jar"));
-        archive(&compile(name, &sources, &fetch(artifacts)?, &[])?, &jar)?;
+        let jars = fetch(artifacts)?;
+        let classes = compile(name, &sources, &jars, &[])?;
+        let mut extract = Command::new("jar");
+        extract.current_dir(&classes).arg("xf").arg(&jars[0]).args(COPIED);
+        finish(extract)?;
+        archive(&classes, &jar)?;
         Ok(jar)
     };
     Ok([one("proffer-mesos", &PLAIN)?, one("proffer-mesos-shaded", &SHADED)?])

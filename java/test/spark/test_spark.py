@@ -104,9 +104,8 @@ def check(cluster: Cluster, shared: Path, spark: "subprocess.Popen[bytes]", log:
 
 
 def main() -> None:
-    flags = ["--resources=cpus:1.5;mem:2GiB"]
     # Containers see /opt, but neither home nor temporary directories.
-    with tempfile.TemporaryDirectory(prefix="proffer-spark-", dir="/opt") as name, Cluster(3, 3, flags) as cluster:
+    with tempfile.TemporaryDirectory(prefix="proffer-spark-", dir="/opt") as name, Cluster(3, 3) as cluster:
         shared, log = Path(name), cluster.dir / "spark.log"
         shared.chmod(0o755)
         home = shutil.copytree(SPARK_HOME, shared / "spark")

@@ -24,7 +24,7 @@ pub(super) enum Part {
     Sim,
     /// Every planted bug, which the simulator must find.
     Planted,
-    /// The tests of the Java drivers. The ordinary tests include them.
+    /// The tests of the Java drivers, also with older Mesos jars and with Fenzo.
     Java,
     /// Spark on the Java drivers, through the loss of the leader and of an agent.
     Spark,
@@ -76,7 +76,7 @@ impl Part {
                 report.add_one("simulator", process::show(command, Limit::NONE)?.ok());
             }
             Self::Planted => report.add_one("planted bugs", sim::plant_all(sim::PLANT_SEEDS)?),
-            Self::Java => report = java::test(&workspace::programs()?)?,
+            Self::Java => report = java::test(&workspace::programs()?, true)?,
             Self::Spark => report = java::test_spark(&workspace::programs()?)?,
             Self::Dist => report = dist::trial::build_and_test()?,
             Self::Toil => {

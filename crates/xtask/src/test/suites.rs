@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn java_drivers() -> Result<()> {
-        run(|input| java::test(&input.built))
+        run(|input| java::test(&input.built, input.long))
     }
 
     #[test]

@@ -18,6 +18,7 @@ import org.apache.mesos.Protos.TaskInfo;
 import org.apache.mesos.Protos.TaskState;
 import org.apache.mesos.Protos.TaskStatus;
 import org.apache.mesos.Wire.Fields;
+import org.apache.mesos.scheduler.MesosJar;
 
 /**
  * Mesos's executor driver over the v1 HTTP API. It is thread-safe, and only `stop`, `join` and `run` block.
@@ -28,6 +29,10 @@ public class MesosExecutorDriver implements ExecutorDriver {
   private static final int CALL_SUBSCRIBE = 1;
   private static final int CALL_UPDATE = 2;
   private static final int CALL_MESSAGE = 3;
+
+  static {
+    MesosJar.checkVersion();
+  }
 
   private final Executor executor;
   private final Lifecycle life;

@@ -29,6 +29,7 @@ import org.apache.mesos.Protos.TaskInfo;
 import org.apache.mesos.Protos.TaskState;
 import org.apache.mesos.Protos.TaskStatus;
 import org.apache.mesos.Wire.Fields;
+import org.apache.mesos.scheduler.MesosJar;
 import org.apache.mesos.scheduler.Protos.OfferConstraints;
 
 /**
@@ -54,6 +55,11 @@ public class MesosSchedulerDriver implements SchedulerDriver {
   // Capabilities by number, because old Mesos jars lack their names.
   private static final int PARTITION_AWARE = 5;
   private static final int MULTI_ROLE = 6;
+
+  static {
+    MesosJar.checkVersion();
+    MesosJar.defineOfferConstraints();
+  }
 
   private final Scheduler scheduler;
   private final String master;
@@ -115,7 +121,8 @@ public class MesosSchedulerDriver implements SchedulerDriver {
   @Override
   public Status stop(boolean failover) {
     return life.stop(() -> {
-      if (!failover && hasRegistered) {
+      // Schedulers call this from `disconnected`, and with libmesos their tasks survive that.
+      if (!failover && isConnected) {
         send(Call.TEARDOWN, null);
       }
     });

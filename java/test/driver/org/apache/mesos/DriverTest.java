@@ -38,10 +38,11 @@ import java.util.regex.Pattern;
 import javax.net.ssl.SSLSocket;
 import org.apache.mesos.Protos.*;
 
-/** Tests the drivers against `proffer dev`. Usage: DriverTest PROFFER secured|insecure, with the drivers first on the class path. */
+/** Tests the drivers against `proffer dev`. Usage: DriverTest PROFFER secured|insecure|fenzo, with the drivers first on the class path. */
 final class DriverTest {
   private static final String CLASS_PATH = System.getProperty("java.class.path");
-  private static final List<String> LOGGED = new CopyOnWriteArrayList<>();
+  private static final String JAVA = Paths.get(System.getProperty("java.home"), "bin", "java").toString();
+  static final List<String> LOGGED = new CopyOnWriteArrayList<>();
 
   private static String proffer;
   private static Path dir;
@@ -56,6 +57,10 @@ final class DriverTest {
     proffer = args[0];
     boolean isSecured = args[1].equals("secured");
     recordLog();
+    if (args[1].equals("fenzo")) {
+      withCluster(asList("--agents=2"), () -> run("Fenzo", DriverTest::fenzo));
+      return;
+    }
     // With one master, no election on a busy machine can drop a call.
     withCluster(isSecured ? asList("--secure") : emptyList(), () -> {
       run("the jar", DriverTest::jar);
@@ -65,6 +70,7 @@ final class DriverTest {
       run("executor", DriverTest::executor);
       run("silent stream", ScriptedMaster::silentStreamIsReplaced);
       run("unanswered launch", ScriptedMaster::unansweredLaunchIsRepeatedAndRefusedOneIsReported);
+      run("stop while disconnected", ScriptedMaster::stopWhileDisconnectedSendsNoTeardown);
       if (isSecured) {
         run("roles", DriverTest::roles);
         run("wrong tokens", DriverTest::wrongTokens);
@@ -80,7 +86,8 @@ final class DriverTest {
     dir = Files.createTempDirectory("proffer-java-");
     dir.toFile().setExecutable(true, false);
     List<String> command = new ArrayList<>(asList(proffer, "dev", "--quiet", "--no-services", "--containerizer=process"));
-    command.addAll(asList("--dir=" + dir.resolve("dev"), "--port=" + freePorts(), "--agent-flag=--resources=cpus:4;mem:2GiB"));
+    command.addAll(asList("--dir=" + dir.resolve("dev"), "--port=" + freePorts()));
+    command.add("--agent-flag=--resources=cpus:16;mem:16GiB;disk:1GiB;ports:[31000-31099]");
     command.addAll(flags);
     if (System.getProperty("user.name").equals("root")) {
       // The user nobody may be unable to read the class path.
@@ -103,7 +110,7 @@ final class DriverTest {
   private static void jar() throws Exception {
     Path jar = Paths.get(CLASS_PATH.split(File.pathSeparator)[0]);
     try (FileSystem files = FileSystems.newFileSystem(jar, (ClassLoader) null)) {
-      for (Path file : Files.newDirectoryStream(files.getPath("org/apache/mesos"))) {
+      for (Path file : Files.newDirectoryStream(files.getPath("org/apache/mesos"), "*.class")) {
         byte[] bytes = Files.readAllBytes(file);
         check(bytes[7] == 52 && !new String(bytes, ISO_8859_1).contains("/protobuf/"), file);
       }
@@ -117,7 +124,6 @@ final class DriverTest {
     refused("127.0.0.1:port", token, info("x"), "is not a master's address");
     refused("file://" + dir.resolve("absent"), token, info("x"), "cannot read");
     refused("https://" + masters, "an old password", info("x"), "needs a token");
-    refused(masters, token, info("x").addRoles("a"), "MULTI_ROLE");
     check(new MesosExecutorDriver(new EchoExecutor()).run() == Status.DRIVER_ABORTED, "an executor without an agent");
   }
 
@@ -208,9 +214,8 @@ final class DriverTest {
   private static void executor() throws Exception {
     Recorder recorder = new Recorder();
     SchedulerDriver driver = start(recorder, info("talk"), masters, true);
-    String java = Paths.get(System.getProperty("java.home"), "bin", "java").toString();
-    CommandInfo.Builder command = CommandInfo.newBuilder().setShell(false).setValue(java);
-    command.addAllArguments(asList(java, "-Xmx64m", "-XX:TieredStopAtLevel=1", "-cp", CLASS_PATH, EchoExecutor.class.getName()));
+    CommandInfo.Builder command = CommandInfo.newBuilder().setShell(false).setValue(JAVA);
+    command.addAllArguments(asList(JAVA, "-Xmx64m", "-XX:TieredStopAtLevel=1", "-cp", CLASS_PATH, EchoExecutor.class.getName()));
     ExecutorID echo = ExecutorID.newBuilder().setValue("echo").build();
     ExecutorInfo.Builder executor = ExecutorInfo.newBuilder().setExecutorId(echo).setCommand(command);
     recorder.launch(task("t").setExecutor(executor.addResources(Recorder.scalar("mem", 512))));
@@ -227,6 +232,7 @@ final class DriverTest {
   /** Needs the jar of Mesos 1.11. */
   @SuppressWarnings("deprecation")
   private static void roles() throws Exception {
+    refused(masters, token, info("x").addRoles("a"), "MULTI_ROLE");
     Recorder recorder = new Recorder();
     FrameworkInfo.Builder info = info("roles").addRoles("a").addRoles("b");
     info.addCapabilitiesBuilder().setType(FrameworkInfo.Capability.Type.MULTI_ROLE);
@@ -242,6 +248,21 @@ final class DriverTest {
     driver.updateFramework(info.setPrincipal("other").build(), emptyList());
     check(recorder.await("error").contains("principal"), recorder.events);
     check(driver.stop() == Status.DRIVER_ABORTED, "aborted");
+  }
+
+  /** The sample in Fenzo's jar. It exits when its 50 tasks have ended, however they did. */
+  private static void fenzo() throws Exception {
+    Path log = dir.resolve("fenzo.log");
+    ProcessBuilder command = new ProcessBuilder(JAVA, "-cp", CLASS_PATH, "com.netflix.fenzo.samples.TaskGenerator", masters);
+    Process sample = command.redirectErrorStream(true).redirectOutput(log.toFile()).start();
+    try {
+      until("the sample's exit", () -> !sample.isAlive());
+      long finished = Files.readAllLines(log).stream().filter(line -> line.endsWith("TASK_FINISHED")).distinct().count();
+      check(sample.exitValue() == 0 && finished == 50, finished + " tasks finished");
+    } finally {
+      sample.destroyForcibly();
+      Files.readAllLines(log).stream().filter(line -> !line.startsWith("result=")).distinct().forEach(System.out::println);
+    }
   }
 
   private static void leaderKill() throws Exception {
@@ -333,7 +354,7 @@ final class DriverTest {
     }
   }
 
-  private static void recordLog() {
+  static void recordLog() {
     Link.LOG.addHandler(new Handler() {
       @Override
       public void publish(LogRecord record) {

@@ -111,7 +111,8 @@ final class Recorder implements Scheduler {
         launched.add(task);
         driver.launchTasks(singleton(offer.getId()), singleton(task.build()), NO_FILTER);
       }
-      record("offer " + offer.getAllocationInfo().getRole());
+      // The role of its allocation_info, which old jars cannot read.
+      record("offer " + Wire.Fields.of(Wire.Fields.of(offer.toByteArray()).bytes(10)).string(1));
     }
   }
 

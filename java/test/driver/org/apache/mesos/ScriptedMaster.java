@@ -15,6 +15,7 @@ import java.util.ArrayList;
 import java.util.List;
 import org.apache.mesos.Protos.*;
 import org.apache.mesos.Wire.Fields;
+import org.apache.mesos.scheduler.Protos.OfferConstraints;
 
 /** The faults that a real cluster cannot produce at a chosen moment. */
 final class ScriptedMaster implements AutoCloseable {
@@ -57,6 +58,28 @@ final class ScriptedMaster implements AutoCloseable {
       check(master.accept().has(4), "ACCEPT after 503");
       master.write("HTTP/1.1 413 Large\r\nContent-Length: 9\r\n\r\ntoo large".getBytes(UTF_8));
       check(master.recorder.await("t TASK_ERROR").endsWith("413: too large"), master.recorder.events);
+    }
+  }
+
+  static void stopWhileDisconnectedSendsNoTeardown() throws Exception {
+    try (ScriptedMaster master = new ScriptedMaster()) {
+      master.subscribe(0.05);
+      master.recorder.await("disconnected");
+      DriverTest.LOGGED.clear();
+      check(master.driver.stop() == Status.DRIVER_STOPPED, "stopped");
+      check(!DriverTest.LOGGED.toString().contains("unanswered calls"), DriverTest.LOGGED);
+    }
+  }
+
+  /** Needs the jar of Mesos 1.11. */
+  static void offerConstraintsAreSent() throws Exception {
+    try (ScriptedMaster master = new ScriptedMaster()) {
+      master.subscribe(1000);
+      master.recorder.await("registered");
+      OfferConstraints.RoleConstraints any = OfferConstraints.RoleConstraints.getDefaultInstance();
+      OfferConstraints constraints = OfferConstraints.newBuilder().putRoleConstraints("web", any).build();
+      master.driver.updateFramework(DriverTest.info("scripted").setId(master.recorder.id).build(), singleton("*"), constraints);
+      check(master.accept().message(19).message(3).message(1).string(1).equals("web"), "the constraints");
     }
   }
 
