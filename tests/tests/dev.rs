@@ -172,6 +172,12 @@ async fn a_local_cluster_leaves_no_trace_and_is_resumed_where_it_was_kept() {
     let dev = Dev::start(temp.path(), &shape).await;
     assert_eq!(dev.proffer(&["run", "--", "echo", "hi"]).await, "hi\n");
     if root {
+        // No task has a DNS name here.
+        let script = "until found=$(getent hosts agent-1 agent-2); do sleep 0.1; done; echo $found";
+        assert_eq!(
+            dev.proffer(&["run", "--", "sh", "-c", script]).await,
+            "127.0.10.1 agent-1 127.0.10.2 agent-2\n"
+        );
         let mut put = Command::new("sh");
         put.args(["-c", r#"echo pw | "$0" --master "$1" secret put eng/key"#])
             .arg(program("proffer"))

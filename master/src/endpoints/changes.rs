@@ -11,6 +11,8 @@ use super::table::{Changes, Entry};
 
 /// Agents that are in the table. Every agent gets all of them, so more would make the cost grow with the square of their number.
 const AGENTS_MAX: usize = 1_000;
+/// The size up to which a cluster on the loopback, as that of `proffer dev`, always lists its agents.
+const LOCAL_AGENTS_MAX: usize = 256;
 
 /// The names and floating VIPs of the frameworks that have a DNS domain.
 type Domains = BTreeMap<FrameworkId, (String, Vec<FloatingVip>)>;
@@ -47,7 +49,8 @@ impl Tracker {
         if have_agents_changed || was_empty != self.tasks.is_empty() {
             changes.extend(self.agents.drain(..).map(|agent| (agent.0, None)));
             let listed = registry.agents().filter_map(|agent| Some((agent.id, agent_record(agent)?)));
-            for (agent, record) in listed.take(if self.tasks.is_empty() { 0 } else { AGENTS_MAX }) {
+            let is_needed = !self.tasks.is_empty() || is_local(registry);
+            for (agent, record) in listed.take(if is_needed { AGENTS_MAX } else { 0 }) {
                 self.agents.push(agent);
                 changes.insert(agent.0, Some(Entry::new(agent.0, &record)));
             }
@@ -113,6 +116,13 @@ fn floating_vips(registry: &Registry, framework: FrameworkId) -> Vec<FloatingVip
 
 fn has_networks(registry: &Registry) -> bool {
     registry.networks().next().is_some()
+}
+
+/// Whether the agents share one machine. No other DNS server knows their names then.
+fn is_local(registry: &Registry) -> bool {
+    let addresses =
+        registry.agents().filter(|agent| agent.is_reachable()).filter_map(|agent| agent.info.address);
+    addresses.enumerate().all(|(index, address)| index < LOCAL_AGENTS_MAX && address.is_loopback())
 }
 
 fn agent_record(agent: &Agent) -> Option<Record> {
