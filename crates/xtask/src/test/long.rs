@@ -34,6 +34,8 @@ pub(super) enum Part {
     Upgrade,
     /// A workflow of Toil from PyPI, through the Mesos API.
     Toil,
+    /// A DAG of Airflow with its Mesos provider from PyPI.
+    Airflow,
     /// Every fuzz target, for ten minutes each.
     Fuzz,
 }
@@ -79,13 +81,14 @@ impl Part {
             Self::Java => report = java::test(&workspace::programs()?, true)?,
             Self::Spark => report = java::test_spark(&workspace::programs()?)?,
             Self::Dist => report = dist::trial::build_and_test()?,
-            Self::Toil => {
+            Self::Toil | Self::Airflow => {
+                let name = if matches!(self, Self::Toil) { "toil" } else { "airflow" };
                 let built = workspace::programs()?;
                 let proffer = built.iter().find(|built| built.name == "proffer");
                 let mut command = std::process::Command::new("python3");
-                command.arg(workspace::root().join("tests/toil/run.py"));
+                command.arg(workspace::root().join(format!("tests/{name}/run.py")));
                 command.arg(&anyhow::Context::context(proffer, "`proffer` was not built")?.program);
-                report.add_one("toil", command.status()?.success());
+                report.add_one(name, command.status()?.success());
             }
             Self::Fuzz => report = fuzz::test()?,
         }

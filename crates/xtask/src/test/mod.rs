@@ -72,7 +72,9 @@ impl Args {
             }
             _ if !self.package.is_empty() => Vec::new(),
             // The other parts repeat or extend runs that the ordinary tests have anyway.
-            Some(None) => vec![Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Toil, Part::Fuzz],
+            Some(None) => {
+                vec![Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Toil, Part::Airflow, Part::Fuzz]
+            }
             None => self
                 .seeds
                 .map(|_| Part::Sim)
@@ -200,7 +202,7 @@ mod tests {
             ("--planted", &[Part::Planted]),
             (
                 "--long --planted",
-                &[Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Toil, Part::Fuzz],
+                &[Part::Sim, Part::Planted, Part::Spark, Part::Dist, Part::Toil, Part::Airflow, Part::Fuzz],
             ),
             ("--long -p proffer-wal", &[]),
             ("--long cgroup-v2", &[Part::CgroupV2]),
@@ -213,7 +215,10 @@ mod tests {
     #[test]
     fn unknown_parts_and_flags_without_effect_are_refused() {
         for (flags, expected) in [
-            ("--long vm", "stories, cgroup-v2, sim, planted, java, spark, dist, upgrade, toil, fuzz"),
+            (
+                "--long vm",
+                "stories, cgroup-v2, sim, planted, java, spark, dist, upgrade, toil, airflow, fuzz",
+            ),
             ("--long fuzz -p proffer-wal", "runs alone"),
             ("--long fuzz --seeds 5", "only to the part `sim`"),
         ] {
