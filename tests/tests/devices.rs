@@ -334,9 +334,14 @@ async fn shared_devices_and_privileges_are_for_the_roles_that_the_agent_names() 
         (format!("eng --device {shared} --image {image} --user 1000"), format!("true <>{shared}")),
         (format!("eng --image {image} --user 0 --cap-drop ALL --cap-add CHOWN"), has("01")),
         ("ops --cap-add NET_ADMIN".to_owned(), format!("{} && [ ! -e {other} ]", has("a00415fb"))),
+        ("ops --cap-add NET_RAW".to_owned(), "grep -q 'Seccomp:.2' /proc/self/status".to_owned()),
         ("ops --cap-add SYS_ADMIN".to_owned(), mounts),
         ("ops --privileged".to_owned(), owns_node.clone()),
         (format!("ops --privileged --image {image} --user 0"), owns_node),
+        (
+            format!("ops --privileged --image {image} --user 1000"),
+            format!("[ $(id -u) = 1000 ] && {}", has("0")),
+        ),
         (format!("ops --pid host --image {image} --user 0"), has("a00405fb")),
         ("ops --pid host".to_owned(), format!("[ -d /proc/{} ] && [ $PPID != 1 ]", std::process::id())),
     ] {

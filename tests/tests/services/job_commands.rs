@@ -51,7 +51,8 @@ async fn a_job_is_defined_run_and_read_from_the_cli_and_the_dashboard() {
         assert!(status == 200 && body.contains("eng.hello"), "{path}: {status} {body}");
     }
 
-    let script = "echo $PROFFER_ARRAY_INDEX.$PROFFER_ATTEMPT; [ $PROFFER_ARRAY_INDEX != 2 ]";
+    let script = "[ ${MARATHON_APP_ID##*/} = $PROFFER_RUN_ID ] && echo $PROFFER_ARRAY_INDEX.$PROFFER_ATTEMPT; \
+        [ $PROFFER_ARRAY_INDEX != 2 ]";
     create(&cli, "frames --array 3 --retries 1", script).await;
     let err = cli.exits(1, "job run frames --wait").await.1;
     let command = err.split('`').find_map(|part| part.strip_prefix("proffer job logs ")).expect(&err);

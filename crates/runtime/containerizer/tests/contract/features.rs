@@ -37,6 +37,17 @@ fn refused_spec(bench: &mut Bench, spec: &ContainerSpec, field: &str) -> String 
 }
 
 #[test]
+fn a_task_cannot_add_a_group_of_the_node() {
+    let Some(mut bench) = bench() else { return };
+    let mut spec = bench.spec(&Program::Gate(0));
+    (spec.container.users, spec.options.groups) = (UserNamespace::Host, vec!["0".into()]);
+    bench.deliver(&spec);
+    let event = bench.of(spec.launch);
+    assert!(matches!(event, Event::LaunchFailed { reason: Reason::UserRefused, .. }), "{event:?}");
+    bench.forget(spec.launch);
+}
+
+#[test]
 fn what_cannot_be_had_is_refused() {
     let Some(mut bench) = bench() else { return };
     let container = Container::default;

@@ -13,9 +13,10 @@ use proffer_launcher::{Container, Error, RootFile, RootSpec, RootUpper, Roots, U
 use crate::harness::*;
 
 /// Everything that the scripts of the tests call.
-const PROGRAMS: [&str; 25] = [
+const PROGRAMS: [&str; 26] = [
     "sh", "cat", "chmod", "chown", "chroot", "env", "find", "grep", "head", "id", "ln", "ls", "mkdir",
-    "mount", "mv", "pwd", "readlink", "rm", "setpriv", "sleep", "stat", "touch", "true", "umount", "unshare",
+    "mount", "mv", "perl", "pwd", "readlink", "rm", "setpriv", "sleep", "stat", "touch", "true", "umount",
+    "unshare",
 ];
 
 /// The place of all layers and launches of a test, and the maker of roots over them.
