@@ -23,11 +23,7 @@ const OLDER: [(&str, &[&str]); 3] = [
     ("3.5.0", &["1.5.0", "1.6.1", "1.7.0", "1.8.0", "1.9.0", "1.10.0"]),
 ];
 const FENZO: [&str; 2] = ["com.netflix.fenzo:fenzo-core:1.0.1", "org.slf4j:slf4j-api:1.7.10"];
-/// Classes of Mesos 1.11 that the drivers' jars contain. `MesosJar.java` has the reason.
-const COPIED: [&str; 2] = [
-    "org/apache/mesos/scheduler/Protos$OfferConstraints.class",
-    "org/apache/mesos/scheduler/Protos$OfferConstraintsOrBuilder.class",
-];
+
 /// It contains the shaded jar of Mesos 1.4.3.
 const SPARK: &str = "pyspark==3.5.3";
 /// For tools that run for a second or two.
@@ -114,8 +110,8 @@ fn test_jars(cli: &Path, long: bool, report: &mut Report) -> Result<()> {
     run("secured cluster", jars(&plain, &PLAIN)?, Main::Cluster("secured"))?;
     run("insecure cluster", jars(&shaded, &SHADED)?, Main::Cluster("insecure"))?;
     run("offer constraints", jars(&plain, &PLAIN)?, Main::Steps("reflect constrain"))?;
-    run("relocated protobuf", jars(&plain, &SHADED)?, Main::Steps("constrain reflect"))?;
-    run("early reflection", older("1.9.0", "3.5.0")?, Main::Steps("reflect launch"))?;
+    run("relocated protobuf", jars(&plain, &SHADED)?, Main::Steps("reflect constrain"))?;
+    run("reflection", older("1.9.0", "3.5.0")?, Main::Steps("launch reflect"))?;
     run("protobuf 2", older("1.0.0", "2.6.1")?, Main::Steps("launch reflect"))?;
     run("unusable jar", older("0.21.0", "2.6.1")?, Main::Steps("refused"))?;
     if long {
@@ -185,12 +181,7 @@ fn build(out: &Path) -> Result<[PathBuf; 2]> {
     let sources = sources("java/src")?;
     let one = |name: &str, artifacts: &[&str]| -> Result<PathBuf> {
         let jar = out.join(format!("{name}.jar"));
-        let jars = fetch(artifacts)?;
-        let classes = compile(name, &sources, &jars, &[])?;
-        let mut extract = Command::new("jar");
-        extract.current_dir(&classes).arg("xf").arg(&jars[0]).args(COPIED);
-        finish(extract)?;
-        archive(&classes, &jar)?;
+        archive(&compile(name, &sources, &fetch(artifacts)?, &[])?, &jar)?;
         Ok(jar)
     };
     Ok([one("proffer-mesos", &PLAIN)?, one("proffer-mesos-shaded", &SHADED)?])

@@ -3,13 +3,9 @@ package org.apache.mesos.scheduler;
 import java.io.ByteArrayOutputStream;
 import java.io.DataOutputStream;
 import java.io.IOException;
-import java.io.InputStream;
 import java.lang.invoke.MethodHandles;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
-import java.net.URL;
-import java.util.Collections;
-import java.util.List;
 import java.util.logging.Level;
 import java.util.logging.Logger;
 
@@ -38,21 +34,15 @@ public final class MesosJar {
    * Makes OfferConstraints loadable. Only Mesos 1.11 has it, but `updateFramework` must name it, and reflection loads the
    * parameter types of all methods.
    *
-   * <p>Reflection may precede all code of ours, so the build copies the class into the drivers' jar. That copy needs protobuf 3
-   * in its usual package. This method therefore preempts it, with the application's own class or else with an empty one.
+   * <p>The drivers' jar cannot contain the class: it would hide that of an application with a relocated protobuf.
    */
   public static void defineOfferConstraints() {
-    boolean hasOwn = MesosJar.class.getResource("/" + CONSTRAINTS + "$Builder.class") != null;
-    for (String name : new String[] {CONSTRAINTS + "OrBuilder", CONSTRAINTS}) {
-      try {
-        List<URL> copies = Collections.list(MesosJar.class.getClassLoader().getResources(name + ".class"));
-        if (copies.size() > (hasOwn ? 1 : 0)) {
-          define(hasOwn ? read(copies.get(1)) : emptyInterface(name));
-        }
-      } catch (IOException | ReflectiveOperationException | RuntimeException error) {
-        // Usually the copy is loaded already.
-        LOG.log(Level.FINE, "cannot define " + name, error);
+    try {
+      if (MesosJar.class.getResource("/" + CONSTRAINTS + ".class") == null) {
+        define(emptyInterface(CONSTRAINTS));
       }
+    } catch (IOException | ReflectiveOperationException | RuntimeException error) {
+      LOG.log(Level.FINE, "cannot define " + CONSTRAINTS, error);
     }
   }
 
@@ -73,17 +63,6 @@ public final class MesosJar {
       define.setAccessible(true);
       define.invoke(MesosJar.class.getClassLoader(), null, code, 0, code.length);
     }
-  }
-
-  private static byte[] read(URL file) throws IOException {
-    ByteArrayOutputStream bytes = new ByteArrayOutputStream();
-    try (InputStream in = file.openStream()) {
-      byte[] buffer = new byte[8192];
-      for (int length; (length = in.read(buffer)) >= 0; ) {
-        bytes.write(buffer, 0, length);
-      }
-    }
-    return bytes.toByteArray();
   }
 
   /** A class file for Java 8, as in chapter 4 of the JVM specification. */
