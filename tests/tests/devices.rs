@@ -238,7 +238,7 @@ library() { mkdir -p ${1%/*}; echo "const char *$2(void) { return \"$3\"; }" | c
 library ./libcuda.so.570 cuda driver; mknod gpu0 c 1 5; mknod gpu1 c 1 5
 library root/opt/libnccl.so.1 nccl bundled; library root/usr/lib/driver/libnccl.so.1 nccl system
 library root/usr/local/lib/libblas.so.1 blas local
-echo 'int printf(const char *, ...); char *cuda(), *nccl(), *blas(); int main() { printf("%s %s %s\n", cuda(), nccl(), blas()); }' |
+printf %s 'int printf(const char *, ...); char *cuda(), *nccl(), *blas(); int main() { printf("%s %s %s\n", cuda(), nccl(), blas()); }' |
     cc -x c - -x none libcuda.so.570 root/opt/*.1 root/usr/local/lib/*.1 -Wl,--enable-new-dtags,-rpath,/opt -o root/show
 cp -L --parents $(ldd /bin/true | grep -o '/[^ ]*') root
 tar -cf plain.tar -C root .
