@@ -243,7 +243,10 @@ impl Builder<'_> {
                 &sandbox.path
             }
             Some(_) => {
-                return Err(bad(PATH, "only HOST_PATH, DOCKER_VOLUME, SANDBOX_PATH and SECRET are supported"));
+                return Err(bad(
+                    PATH,
+                    "only HOST_PATH, DOCKER_VOLUME, SANDBOX_PATH and SECRET are supported",
+                ));
             }
         };
         // Mesos mounts a persistent volume into the sandbox. A second entry gives it a path in the image.
