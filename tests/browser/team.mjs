@@ -122,6 +122,9 @@ async function jobs() {
   assert.equal(json('job show eng.report').schedules[0].timezone, 'Asia/Tokyo');
   await page.dblclick('button[form=run]');
   await page.waitForURL('**/runs/*');
+  // The page reloads itself to show the first task's output, which must not race with the next navigation.
+  await page.waitForSelector('#log', { state: 'attached' });
+  await page.waitForLoadState();
   assert.equal(json('job runs eng.report').runs.length, 1);
   assert.equal((await other.goto(`${base}/ui/job-editor?job=eng.report`)).status(), 404);
   assert.equal(await post(other, '/ui/job-editor/save', { id: 'eng.report', cmd: 'false' }), 403);
