@@ -19,7 +19,7 @@ use crate::dns::{Addresses, Shared, sample, splice};
 const ATTEMPTS_MAX: usize = 5;
 /// Long enough for one retransmitted SYN.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A backend that is gone for good is forgotten after five to ten minutes.
+/// Probing stops after five to ten minutes, because a backend may never return.
 const PROBES_MAX: usize = 150;
 /// A peer that has vanished is noticed by keepalive probes, which start after this time.
 const KEEPALIVE: Duration = Duration::from_secs(60);
