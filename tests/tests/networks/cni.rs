@@ -37,7 +37,7 @@ async fn plugins_connect_tasks_and_keep_no_address_after_faults() {
         let ipam = json!({"type": "host-local", "subnet": format!("10.88.{number}.0/24"), "dataDir": leases});
         let dns = json!({"nameservers": ["10.88.1.53"], "domain": "site.test"});
         let bridge = json!({"type": "bridge", "bridge": format!("cni{number}"), "isGateway": true, "ipam": ipam, "dns": dns});
-        let config = json!({"cniVersion": "1.0.0", "name": name, "plugins": Vec::from_iter([bridge].into_iter().chain(more))});
+        let config = json!({"cniVersion": "1.0.0", "cniVersions": ["1.1.0"], "name": name, "plugins": Vec::from_iter([bridge].into_iter().chain(more))});
         fs::write(configs.join(format!("{name}.conflist")), config.to_string()).expect("a file");
     }
     cluster.agents[0].flag("--cni-config-dir", &configs.to_string_lossy());

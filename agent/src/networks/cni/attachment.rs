@@ -85,6 +85,9 @@ impl Attachment {
             None => {
                 let mut record = Record { config: config()?, launches, result: None };
                 fs::create_dir_all(&self.dir)?;
+                record.config.negotiate(|program, input| {
+                    serde_json::from_slice(&self.run("VERSION", program, input).ok()?).ok()
+                });
                 self.write(&record)?;
                 File::open(self.dir.parent().unwrap_or(&self.dir))?.sync_all()?;
                 self.pin()?;

@@ -19,6 +19,9 @@ pub(super) struct Config {
     name: String,
     #[serde(rename = "cniVersion")]
     version: String,
+    /// The supported versions that its file lists, in ascending order.
+    #[serde(skip)]
+    versions: Vec<&'static str>,
     #[serde(default)]
     plugins: Vec<Plugin>,
 }
@@ -30,9 +33,10 @@ impl Config {
             serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let listed = fields.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
         let versions = listed.chain(fields.get("cniVersion")).filter_map(Value::as_str);
-        if let Some(highest) = versions.filter_map(|it| VERSIONS.iter().position(|known| *known == it)).max()
-        {
-            fields.insert("cniVersion".into(), VERSIONS[highest].into());
+        let versions =
+            Vec::from_iter(VERSIONS.into_iter().filter(|known| versions.clone().any(|it| it == *known)));
+        if let Some(&highest) = versions.last() {
+            fields.insert("cniVersion".into(), highest.into());
         }
         let is_single = !fields.contains_key("plugins") && fields.contains_key("type");
         let is_complete = is_single || fields.get("loadOnlyInlinedPlugins") == Some(&Value::Bool(true));
@@ -56,7 +60,25 @@ impl Config {
             return Err("every plugin needs a `type`, which is the name of a file in --cni-plugin-dir".into());
         }
 
-        Ok(config)
+        Ok(Self { versions, ..config })
+    }
+
+    /// Selects the highest listed version that all plugins support. `ask` runs a plugin's `VERSION` with an input.
+    /// If there is none, the highest stays, so that `ADD` reports the cause.
+    pub(super) fn negotiate(&mut self, ask: impl Fn(&str, &[u8]) -> Option<Value>) {
+        if self.versions.len() < 2 {
+            return;
+        }
+        let mut common = self.versions.clone();
+        for (index, program) in self.programs().enumerate() {
+            let reply = ask(program, &self.input(index, None)).unwrap_or_default();
+            if let Some(supported) = reply["supportedVersions"].as_array() {
+                common.retain(|version| supported.iter().any(|it| it == version));
+            }
+        }
+        if let Some(&highest) = common.last() {
+            self.version = highest.into();
+        }
     }
 
     /// The names of its plugins, in order.
@@ -178,8 +200,12 @@ mod tests {
                 "loadOnlyInlinedPlugins": only_inlined, "plugins": [{"type": "a"}],
             });
             fs::write(dir.path().join("n.conflist"), list.to_string()).unwrap();
-            let config = &load(dir.path())["n"];
+            let mut config = load(dir.path()).remove("n").unwrap();
             assert_eq!((&*config.version, &*String::from_iter(config.programs())), ("1.1.0", programs));
+            config.negotiate(|program, _| {
+                (program == "b").then(|| json!({"supportedVersions": ["0.4.0", "1.0.0"]}))
+            });
+            assert_eq!(config.version, if only_inlined { "1.1.0" } else { "0.4.0" });
         }
     }
 
