@@ -162,7 +162,13 @@ impl Images {
     pub(crate) async fn pin_for_operator(&self, name: &str) -> Result<(Store, Pinned), Unmade> {
         let (name, store) = (self.allowed(None, name)?, self.store().await?);
         let is_refusal = |error: &Error| {
-            matches!(error, Error::Denied { .. } | Error::NotFound { .. } | Error::Credentials { .. })
+            matches!(
+                error,
+                Error::Denied { .. }
+                    | Error::NotFound { .. }
+                    | Error::Credentials { .. }
+                    | Error::Helper { .. }
+            )
         };
         let refusal = match store.pin(&name).await {
             Err(error) if is_refusal(&error) => error,

@@ -79,5 +79,16 @@ async fn a_credential_helper_serves_its_role_and_its_output_stays_private() {
         let refused = cluster.run(LIMIT, &run(role)).await;
         assert!(refused.stderr.contains(why) && !refused.stderr.contains("hunter2"), "{refused:?}");
     }
+
+    // An outage leaves the cached image usable, and a logout does not.
+    let fail_with = |text: &str| {
+        std::fs::write(dir.join("docker-credential-eng"), format!("#!/bin/sh\necho {text}; exit 1\n"))
+            .expect("ours");
+    };
+    fail_with("service unavailable");
+    assert_eq!(good(cluster.run(LIMIT, &run("eng")).await), "pulled\n");
+    fail_with("credentials not found in native keychain");
+    let refused = cluster.run(LIMIT, &run("eng")).await;
+    assert!(refused.stderr.contains("has no credentials"), "{refused:?}");
     ran_on();
 }

@@ -52,6 +52,9 @@ pub enum Error {
     /// The file with passwords cannot be used.
     #[error("credentials in {}: {why}", path.display())]
     Credentials { path: PathBuf, why: String },
+    /// A credential helper has failed or timed out, as it does while its cloud's login service is down.
+    #[error("credentials in {}: {why}", path.display())]
+    Helper { path: PathBuf, why: String },
 
     /// A host could not be reached, or the connection broke.
     #[error("no response from {host}")]

@@ -50,12 +50,11 @@ pub(super) struct Candidate {
 impl Candidate {
     /// Runs the helper, if it has one.
     pub(super) async fn credentials(&self) -> Result<Credentials, Error> {
-        let found = match &self.stored {
+        match &self.stored {
             Stored::Credentials(credentials) => Ok(credentials.clone()),
-            Stored::Helper(helper) => helper.get().await,
-            Stored::Unusable(why) => Err(why.clone()),
-        };
-        found.map_err(|why| Error::credentials(&self.path, why))
+            Stored::Helper(helper) => helper.get(&self.path).await,
+            Stored::Unusable(why) => Err(Error::credentials(&self.path, why)),
+        }
     }
 }
 

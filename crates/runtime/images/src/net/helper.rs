@@ -1,6 +1,7 @@
 //! Docker's credential helpers. They run as the agent, so only the operator's files may name one.
 
 use std::io;
+use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::process::Command;
 use tokio::sync::Semaphore;
 
 use super::credentials::Credentials;
+use crate::Error;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Some helpers start an interpreter, and many tasks can launch at once.
@@ -34,12 +36,15 @@ struct Response {
 }
 
 impl Helper {
-    /// Runs the helper. The error is shown to the task's owner, so it quotes no output.
-    pub(super) async fn get(&self) -> Result<Credentials, String> {
+    /// Runs the helper that the file `path` names. The error is shown to the task's owner, so it quotes no output.
+    pub(super) async fn get(&self, path: &Path) -> Result<Credentials, Error> {
         let (program, server) = (format!("docker-credential-{}", self.name), &self.server);
         if self.name.contains('/') {
-            return Err(format!("{program}: give a helper's name, such as ecr-login, and not its path"));
+            let why = format!("{program}: give a helper's name, such as ecr-login, and not its path");
+            return Err(Error::credentials(path, why));
         }
+        let explain =
+            |why: &str| format!("{program} {why}. Test it on the node with `echo {server} | {program} get`");
         let why = match tokio::time::timeout(TIMEOUT, self.run(&program)).await {
             Err(_) => format!("did not respond within {} s", TIMEOUT.as_secs()),
             Ok(Err(error)) => format!("cannot be run: {error}; install it in the agent's PATH"),
@@ -51,13 +56,12 @@ impl Helper {
                 let stderr = String::from_utf8_lossy(&stderr[..stderr.len().min(1_024)]);
                 tracing::warn!(program, %status, ?stderr, "a credential helper failed");
                 if stdout.trim_ascii() == NOT_FOUND {
-                    "has no credentials".into()
-                } else {
-                    format!("failed ({status})")
+                    return Err(Error::credentials(path, explain("has no credentials")));
                 }
+                format!("failed ({status})")
             }
         };
-        Err(format!("{program} {why}. Test it on the node with `echo {server} | {program} get`"))
+        Err(Error::Helper { path: path.to_owned(), why: explain(&why) })
     }
 
     async fn run(&self, program: &str) -> io::Result<Output> {

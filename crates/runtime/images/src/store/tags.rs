@@ -50,7 +50,7 @@ impl Inner {
 }
 
 impl Store {
-    /// Like [`pin`](Self::pin). If the registry is down, returns the cached image that the tag last led to, and the failure.
+    /// Like [`pin`](Self::pin). If the registry or its credential helper is down, returns the cached image that the tag last led to, and the failure.
     ///
     /// # Errors
     /// As for `pin`, unless there is such an image that the caller may use.
@@ -67,6 +67,7 @@ impl Store {
             Err(
                 error @ (Error::Unreachable { .. }
                 | Error::Silent { .. }
+                | Error::Helper { .. }
                 | Error::Answer { status: 408 | 429 | 500.., .. }),
             ) => Ok((cached, Some(error))),
             pinned => Ok((pinned?, None)),
