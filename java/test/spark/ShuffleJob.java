@@ -22,6 +22,8 @@ public final class ShuffleJob {
           .reduceByKey(Long::sum, 12)
           .mapPartitionsToPair(part -> pass(gates, "reduce", part))
           .collectAsMap());
+      // The driver fetches a result above 1 MiB from the executor, by the host name of its offer.
+      System.out.println("large: " + spark.parallelize(numbers, 1).map(number -> new byte[32]).collect().size());
       System.out.println("result: " + sums);
       await(gates, "exit");
     }

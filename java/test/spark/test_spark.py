@@ -95,6 +95,7 @@ def check(cluster: Cluster, shared: Path, spark: "subprocess.Popen[bytes]", log:
     logged("result: ")
     sums = ", ".join(f"{key}={sum(range(key, 120_000, 10))}" for key in range(10))
     assert f"result: {{{sums}}}" in log.read_text(), "the result is wrong"
+    assert "large: 120000" in log.read_text(), "the large result is incomplete"
     assert "in stage 0.1" in log.read_text(), "the lost map output is computed again"
     wait("the release of idle executors", lambda: not running(cluster))
     (shared / "exit").touch()

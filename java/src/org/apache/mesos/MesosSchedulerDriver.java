@@ -6,6 +6,7 @@ import static java.util.Objects.requireNonNull;
 
 import java.io.IOException;
 import java.net.InetAddress;
+import java.net.InetSocketAddress;
 import java.net.UnknownHostException;
 import java.util.ArrayList;
 import java.util.Collection;
@@ -318,6 +319,19 @@ public class MesosSchedulerDriver implements SchedulerDriver {
     return call(Call.ACKNOWLEDGE, body.bytes(3, uuid));
   }
 
+  /**
+   * Spark connects to its executors by their offers' host names, but those of `proffer dev` resolve only in containers.
+   * Other frameworks keep the name, which their constraints may use.
+   */
+  private Offer withReachableHost(Offer offer) {
+    if (!scheduler.getClass().getName().startsWith("org.apache.spark.")) {
+      return offer;
+    }
+    String ip = offer.getUrl().getAddress().getIp();
+    boolean isUnreachable = ip.startsWith("127.") && new InetSocketAddress(offer.getHostname(), 0).isUnresolved();
+    return isUnreachable ? offer.toBuilder().setHostname(ip).build() : offer;
+  }
+
   /** Reports the end of tasks that no master knows. */
   private void report(List<TaskInfo> tasks, TaskState state, TaskStatus.Reason reason, String message) {
     for (TaskInfo task : tasks) {
@@ -430,7 +444,7 @@ public class MesosSchedulerDriver implements SchedulerDriver {
         case OFFERS:
           List<Offer> offers = new ArrayList<>();
           for (byte[] offer : event.message(3).all(1)) {
-            offers.add(Offer.parseFrom(offer));
+            offers.add(withReachableHost(Offer.parseFrom(offer)));
           }
           life.dispatch(() -> scheduler.resourceOffers(driver, offers));
           break;
