@@ -86,6 +86,12 @@ impl Installation {
                 next.add(id, if start || goal == Goal::Empty { Goal::Run } else { Goal::Stop });
             }
             (_, Goal::Gone) => return Err(Error::Missing(format!("{name} has no pod {id}; add it first"))),
+            (Verb::Remove { .. }, Goal::Run | Goal::Stop) if members <= least && least == most => {
+                return conflict(format!(
+                    "the number of {kind} pods of {name} is fixed at {least}; to move {id}, use `proffer package pod {name} replace {kind} {}`",
+                    id.index
+                ));
+            }
             (Verb::Remove { .. }, Goal::Run | Goal::Stop) if members <= least => {
                 return conflict(format!("{name} needs at least {least} {kind} pods; add another one first"));
             }

@@ -194,6 +194,14 @@ fn a_preview_says_how_much_is_missing_and_what_changes() {
 }
 
 #[test]
+fn a_pod_of_a_fixed_number_can_only_be_replaced() {
+    let mut cluster = Cluster::new(1);
+    cluster.install(&LOG.replacen("min = 1", "min = 1\nmax = 1", 1), json!({}));
+    let refusal = cluster.ordered("controller-0", REMOVE, false).unwrap_err().to_string();
+    assert!(refusal.ends_with(" replace controller 0`"), "{refusal}");
+}
+
+#[test]
 fn orders_that_do_not_apply_are_refused() {
     let mut cluster = three_brokers();
     cluster.order("broker-3", Verb::Add { start: false });
