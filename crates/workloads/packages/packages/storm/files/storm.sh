@@ -18,13 +18,14 @@ daemon() {
         cat /etc/proffer/storm.yaml - > "$STORM_CONF_DIR/storm.yaml"
     # Storm has no setting for the address of a listener, and its image has no compiler.
     asm=--add-exports=java.base/jdk.internal.org.objectweb.asm=ALL-UNNAMED
-    /mnt/jdk/opt/java/openjdk/bin/javac -J-XX:TieredStopAtLevel=1 -Xlint:-options -source 17 -target 17 $asm -d /tmp /etc/proffer/Confine.java
-    java $asm -cp /tmp Confine /tmp/confine "$HOST"
-    exec $java $confined "$2" -Ddaemon.name="$mode" -Djava.deserialization.disabled=true -cp "$classes" "org.apache.storm.daemon.$1"
+    /mnt/jdk/opt/java/openjdk/bin/javac -J-XX:TieredStopAtLevel=1 -Xlint:-options -source 17 -target 17 $asm \
+        -proc:none -cp "$(echo $home/lib/storm-*.jar | tr ' ' :)" -d /tmp/classes /etc/proffer/*.java
+    java $asm -cp /tmp/classes Confine /tmp/confine "$HOST"
+    exec $java $confined "$2" -Ddaemon.name="$mode" -Djava.deserialization.disabled=true -cp "$classes:/tmp/classes" "org.apache.storm.daemon.$1"
 }
 
 case $mode in
-    nimbus) daemon nimbus.Nimbus -XX:MaxRAMPercentage=35 "$@" ;;
+    nimbus) daemon nimbus.Nimbus -XX:MaxRAMPercentage=35 'storm.scheduler: ContainerScheduler' "$@" ;;
     supervisor)
         share=$(((MEM - 256) / SLOTS))
         [ $share -ge 512 ] || { echo "$SLOTS slots need more memory; set supervisor.mem=$((256 + 512 * SLOTS)) or more" >&2; exit 1; }
