@@ -130,14 +130,20 @@ impl Vip {
     }
 }
 
-/// A VIP that `proffer-services` moves between running tasks, by writing to its state. No other task can have its name.
+/// A VIP that `proffer-services` assigns to running tasks, by writing to its state. No other task can have its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FloatingVip {
     pub vip: Vip,
-    /// The id of the task that it leads to; empty if there is none.
-    pub task: String,
-    /// The name of that task's port.
-    pub port: String,
+    pub target: VipTarget,
+}
+
+/// Where a [`FloatingVip`] leads.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VipTarget {
+    /// To a named port of one task. The id is empty if there is none.
+    Task { id: String, port: String },
+    /// To the tasks of this role that declare it.
+    Role(String),
 }
 
 impl FloatingVip {
@@ -146,18 +152,21 @@ impl FloatingVip {
 
     /// Its key and value.
     pub fn to_state(&self) -> (String, Vec<u8>) {
-        let Self { vip, task, port } = self;
-        (format!("{}{}:{}", Self::PREFIX, vip.name, vip.port), format!("{port} {task}").into_bytes())
+        let value = match &self.target {
+            VipTarget::Task { id, port } => format!("{port} {id}"),
+            VipTarget::Role(role) => role.clone(),
+        };
+        (format!("{}{}:{}", Self::PREFIX, self.vip.name, self.vip.port), value.into_bytes())
     }
 
     /// The inverse of [`to_state`](Self::to_state).
     pub fn from_state(key: &str, value: &[u8]) -> Option<Self> {
-        let (port, task) = str::from_utf8(value).ok()?.split_once(' ')?;
-        Some(Self {
-            vip: Vip::parse(key.strip_prefix(Self::PREFIX)?).ok()?,
-            task: task.into(),
-            port: port.into(),
-        })
+        let value = str::from_utf8(value).ok()?;
+        let target = match value.split_once(' ') {
+            Some((port, id)) => VipTarget::Task { id: id.into(), port: port.into() },
+            None => VipTarget::Role(value.into()),
+        };
+        Some(Self { vip: Vip::parse(key.strip_prefix(Self::PREFIX)?).ok()?, target })
     }
 }
 

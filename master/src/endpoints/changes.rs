@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_registry::Registry;
-use proffer_types::discovery::{self, FloatingVip, Record, TaskRecord, VIPS_MAX};
+use proffer_types::discovery::{self, FloatingVip, Record, TaskRecord, VIPS_MAX, VipTarget};
 use proffer_types::framework::SERVICES_NAME;
 use proffer_types::{Agent, AgentId, FrameworkId, LaunchId};
 
@@ -97,9 +97,14 @@ fn task_record(registry: &Registry, domains: &Domains, launch: LaunchId) -> Opti
     let (domain, floating) = domains.get(&task.framework).map_or(("", &[][..]), |it| (&it.0, &it.1));
     let agent = registry.agent(task.agent)?;
     let mut record = TaskRecord::of(task, agent.info.address?, domain, agent.is_silent())?;
+    let may_declare =
+        |it: &FloatingVip| matches!(&it.target, VipTarget::Role(role) if role == record.role.as_str());
     for (_, port) in record.ports.iter_mut().chain(record.member.iter_mut().flat_map(|it| &mut it.ports)) {
-        port.vips.retain(|vip| floating.iter().all(|it| it.vip.name != vip.name));
-        let own = floating.iter().filter(|it| it.task == task.task_id.as_str() && it.port == port.name);
+        port.vips.retain(|vip| floating.iter().all(|it| it.vip.name != vip.name || may_declare(it)));
+        let own = floating.iter().filter(|it| match &it.target {
+            VipTarget::Task { id, port: name } => id == task.task_id.as_str() && *name == port.name,
+            VipTarget::Role(_) => false,
+        });
         port.vips.extend(own.map(|it| it.vip.clone()));
         port.vips.truncate(VIPS_MAX);
     }

@@ -241,6 +241,9 @@ async fn fit_together(cluster: &Cluster, previews: &[Preview]) -> Result<(), Fai
 
 fn addresses(detail: &Detail, required: &Requirement) -> Result<Vec<String>, Failure> {
     let endpoints = detail.endpoints.iter().filter(|endpoint| endpoint.name == required.endpoint);
+    if let Some(vip) = endpoints.clone().find_map(|endpoint| endpoint.vip.clone()) {
+        return Ok(vec![vip]);
+    }
     let addresses: Vec<String> = endpoints.map(render::address).collect();
     if addresses.is_empty() {
         let (name, endpoint) = (clean(&detail.summary.name), clean(&required.endpoint));

@@ -169,7 +169,12 @@ fn endpoint(endpoint: &Endpoint) -> (String, Word) {
 }
 
 fn vips(detail: &Detail) -> impl Iterator<Item = (String, Word)> {
-    let vips = detail.endpoints.iter().filter_map(|it| Some((&it.name, it.leader_vip.as_ref()?)));
+    let vips = detail
+        .endpoints
+        .iter()
+        .flat_map(|it| [(&it.name, "the leader", &it.leader_vip), (&it.name, "any pod", &it.vip)]);
     let vips = std::collections::BTreeSet::from_iter(vips).into_iter();
-    vips.map(|(name, vip)| (format!("{name} of the leader"), Word::link(vip.clone(), String::new())))
+    vips.filter_map(|(name, pod, vip)| {
+        Some((format!("{name} of {pod}"), Word::link(vip.clone()?, String::new())))
+    })
 }

@@ -30,8 +30,10 @@ impl Installation {
             context["package"]["network"] = network.as_str().into();
         }
         for (name, endpoint) in &release.plan.endpoints {
-            if let Some(address) = self.leader_address(endpoint) {
-                context["package"]["leader_vip"][name] = address.into();
+            for (key, declared) in [("leader_vip", &endpoint.leader_vip), ("vip", &endpoint.vip)] {
+                if let Some(address) = self.vip_address(declared.as_ref()) {
+                    context["package"][key][name] = address.into();
+                }
             }
         }
         context["generated"] = self.generate("", &release.plan.generate, false);

@@ -161,7 +161,8 @@ impl Survey<'_> {
                     dns: installation.dns(id),
                     healthy: self.is_healthy(id),
                     pod: id.to_string(),
-                    leader_vip: installation.leader_address(endpoint),
+                    leader_vip: installation.vip_address(endpoint.leader_vip.as_ref()),
+                    vip: installation.vip_address(endpoint.vip.as_ref()),
                     url: endpoint.scheme.as_ref().map(|scheme| format!("{scheme}://{host}:{port}")),
                 });
             }

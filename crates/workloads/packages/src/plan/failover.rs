@@ -6,12 +6,10 @@
 use std::collections::BTreeSet;
 
 use proffer_types::agent::Contact;
-use proffer_types::discovery::{FloatingVip, Vip};
-use proffer_types::framework::SERVICES_NAME;
 
 use crate::plan::actual::Task;
 use crate::plan::copies::{CUT_OFF_FAILOVER_MS, Data};
-use crate::plan::format::{Endpoint, HookKind};
+use crate::plan::format::HookKind;
 use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 
 /// How long a leader's agent may restart if the follower reads a shared log, and so stays ready without the leader.
@@ -25,24 +23,6 @@ impl Installation {
             .into_iter()
             .chain(own)
             .all(|it| self.releases[&it].shapes.get(kind).is_some_and(|it| it.failover))
-    }
-
-    pub(crate) fn leader_address(&self, endpoint: &Endpoint) -> Option<String> {
-        self.leader_vip(endpoint).map(|vip| format!("{}:{}", vip.host(SERVICES_NAME), vip.port))
-    }
-
-    fn leader_vip(&self, endpoint: &Endpoint) -> Option<Vip> {
-        let vip = Vip::parse(endpoint.leader_vip.as_ref()?).ok()?;
-        Vip::parse(&format!("{}.{}:{}", vip.name, self.name, vip.port)).ok()
-    }
-
-    /// The VIPs that lead to its leaders.
-    pub fn floating_vips(&self) -> impl Iterator<Item = FloatingVip> {
-        self.release().plan.endpoints.values().filter(|_| !self.is_uninstalled()).filter_map(|endpoint| {
-            let leader = self.leaders.get(&endpoint.pod).filter(|leader| leader.confirmed);
-            let task = leader.map(|leader| leader.task.clone()).unwrap_or_default();
-            Some(FloatingVip { vip: self.leader_vip(endpoint)?, task, port: endpoint.port.clone() })
-        })
     }
 }
 

@@ -259,6 +259,8 @@ pub(crate) struct Endpoint {
     pub scheme: Option<String>,
     /// `LABEL:PORT` of a VIP that follows the lead.
     pub leader_vip: Option<String>,
+    /// `LABEL:PORT` of a VIP that leads to all ready pods.
+    pub vip: Option<String>,
 }
 
 impl Plan {
@@ -284,20 +286,27 @@ impl Plan {
                 .map(|it| Command { command: it.command.clone(), timeout: Some(PROBE_SECONDS) });
             check_word(kind).and_then(|()| pod.check(package)).map_err(|why| format!("pod.{kind}: {why}"))?;
         }
-        if plan.endpoints.values().filter(|it| it.leader_vip.is_some()).count() > VIPS_MAX {
-            return Err(format!("endpoints: at most {VIPS_MAX} can have a `leader_vip`"));
+        let vips = Vec::from_iter(plan.endpoints.values().flat_map(|it| it.leader_vip.iter().chain(&it.vip)));
+        if vips.len() > VIPS_MAX {
+            return Err(format!("endpoints: a plan can have at most {VIPS_MAX} VIPs"));
         }
         if let Some(kind) = plan.idle_without.as_ref().filter(|kind| !plan.pod.contains_key(*kind)) {
             return Err(format!("idle_without: there is no pod type `{kind}`"));
         }
-        for (name, Endpoint { pod, port, leader_vip, .. }) in &plan.endpoints {
+        for (name, Endpoint { pod, port, leader_vip, vip, .. }) in &plan.endpoints {
             if !plan.pod.get(pod).is_some_and(|pod| pod.ports.contains(port)) {
                 return Err(format!("endpoints.{name}: there is no pod type `{pod}` with a port `{port}`"));
             }
-            let is_valid = |text: &String| {
-                plan.pod[pod].lead.is_some() && Vip::parse(text).is_ok_and(|it| check_word(&it.name).is_ok())
+            let is_valid = |text: &String| Vip::parse(text).is_ok_and(|it| check_word(&it.name).is_ok());
+            let is_unique = |text: &str| {
+                vips.iter().filter(|it| it.split(':').next() == text.split(':').next()).count() == 1
             };
-            if !leader_vip.iter().all(is_valid) {
+            if !vip.iter().all(|text| is_valid(text) && is_unique(text)) {
+                return Err(format!(
+                    "endpoints.{name}: `vip` is WORD:PORT, with a word that no other VIP has"
+                ));
+            }
+            if !leader_vip.iter().all(|text| is_valid(text) && plan.pod[pod].lead.is_some()) {
                 return Err(format!(
                     "endpoints.{name}: `leader_vip` is WORD:PORT, and needs a pod type with `lead`"
                 ));

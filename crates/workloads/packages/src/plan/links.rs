@@ -36,6 +36,13 @@ impl Installation {
     fn targets(&self) -> Vec<Link> {
         let mut links = Vec::new();
         for endpoint in self.release().plan.endpoints.values() {
+            // A VIP outlives its pods, so it is linked under a port name that no pod has.
+            links.extend(self.vip_address(endpoint.vip.as_ref()).map(|address| Link {
+                role: self.role.clone(),
+                pod: PodId { kind: endpoint.pod.clone(), index: 0 },
+                port: format!("{}/vip", endpoint.port),
+                address,
+            }));
             links.extend(self.of_kind(&endpoint.pod).filter(|(_, pod)| pod.is_member()).filter_map(
                 |(id, pod)| {
                     let place = pod.place.as_ref()?;

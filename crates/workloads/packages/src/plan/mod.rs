@@ -32,6 +32,7 @@ mod switchover;
 mod tests;
 mod upgrade;
 mod upkeep;
+mod vips;
 mod warnings;
 
 pub use act::{Actions, Hook, Launch, Operation, Step};

@@ -239,6 +239,9 @@ pub struct Endpoint {
     /// The `HOST:PORT` at which tasks reach this port of whichever pod leads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub leader_vip: Option<String>,
+    /// The `HOST:PORT` at which tasks reach this port of any ready pod.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub vip: Option<String>,
 }
 
 /// Something that still exists in the cluster.

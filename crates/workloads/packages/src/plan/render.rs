@@ -149,7 +149,10 @@ impl<'a> Renderer<'a> {
             for variable in [format!("PORT{index}"), format!("PORT_{}", port.to_uppercase())] {
                 spec.env.insert(variable, number.to_string());
             }
-            spec.discovery.ports.push(NamedPort { name: port.clone(), ..NamedPort::default() });
+            let endpoints =
+                self.release.plan.endpoints.values().filter(|it| it.pod == id.kind && it.port == *port);
+            let vips = endpoints.filter_map(|it| self.installation.vip(it.vip.as_ref())).collect();
+            spec.discovery.ports.push(NamedPort { name: port.clone(), vips, ..NamedPort::default() });
         }
         let host = context["pod"]["host"].as_str().unwrap_or_default().to_owned();
         for (variable, value) in

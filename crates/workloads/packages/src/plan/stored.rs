@@ -46,7 +46,7 @@ impl Installation {
                 || !plan.upgrade_defaults.is_empty()
                 || !plan.install_defaults.is_empty()
                 || plan.pod.values().any(is_newer)
-                || plan.endpoints.values().any(|it| it.leader_vip.is_some())
+                || plan.endpoints.values().any(|it| it.leader_vip.is_some() || it.vip.is_some())
         }) {
             return Some("plan settings that are new in release 0.5, such as `failover` or `auto_rollback`");
         }

@@ -83,19 +83,31 @@ fn a_failing_hook_does_not_keep_a_new_address_from_its_peers() {
     assert_eq!(move_pod(&mut cluster, "controller-0", 4).task("broker-1").1.spec.argv[1], "10.0.0.4");
 }
 
+/// A package that requires `provider`, and has been given these addresses.
+fn dependent(provider: &Cluster, addresses: &str) -> Cluster {
+    let mut files = json!(package(WEB));
+    files["install.toml"] = "[[requires]]\npackage = 'log'\nendpoint = 'peer'\noption = 'flavor'".into();
+    let release = Release::new(serde_json::from_value(files).unwrap(), json!({"flavor": addresses}));
+    let mut user = Cluster::new(1);
+    let new = Installation::new(("web", "services"), release.unwrap(), None, [0; 32], (&user.observed(), 0));
+    user.stored = new.unwrap().relinked(provider.stored.iter());
+    user
+}
+
+#[test]
+fn a_package_that_requires_a_vip_is_unchanged_by_a_move() {
+    let mut provider = ring(2, 1, "[endpoints]\npeer = { pod = 'db', port = 'peer', vip = 'any:7' }");
+    let host = provider.task("db-0").1.spec.discovery.ports[0].vips[0].host("marathon");
+    let user = dependent(&provider, &format!("{host}:7"));
+    assert!(provider.installed().is_used_by(user.installed()));
+    assert!(user.installed().relinked(move_pod(&mut provider, "db-0", 2).stored.iter()).is_none());
+}
+
 #[test]
 fn a_package_follows_the_pods_that_it_requires() {
     let mut provider = ring(2, 1, "[endpoints]\npeer = { pod = 'db', port = 'peer' }");
     let port = provider.pod("db-0").ports["peer"];
-    let mut files = json!(package(WEB));
-    files["install.toml"] = "[[requires]]\npackage = 'log'\nendpoint = 'peer'\noption = 'flavor'".into();
-    let release = Release::new(
-        serde_json::from_value(files).unwrap(),
-        json!({"flavor": format!("10.0.0.1:{port},other:1")}),
-    );
-    let mut user = Cluster::new(1);
-    let new = Installation::new(("web", "services"), release.unwrap(), None, [0; 32], (&user.observed(), 0));
-    user.stored = new.unwrap().relinked(provider.stored.iter());
+    let mut user = dependent(&provider, &format!("10.0.0.1:{port},other:1"));
     user.run().change(|it| it.relinked(move_pod(&mut provider, "db-0", 2).stored.iter()).unwrap());
     assert_eq!(user.task("web-1").1.spec.argv[1], format!("10.0.0.2:{port},other:1"));
 }
