@@ -37,7 +37,8 @@ with Cluster() as cluster:
     cluster.install("kafka", "broker.count=1", "broker.mem=1024")
     for topic in ("records", "counts"):
         cluster.run("kafka", "topic", "create", topic, "--partitions=2")
-    cluster.install("storm", 'settings=["nimbus.monitor.freq.secs: 3"]')
+    # Workers have to move without this timeout.
+    cluster.install("storm", 'settings=["nimbus.task.launch.secs: 3600"]')
     jar = str(cluster.dir / "my count.jar")
     task = cluster.pod("storm", "nimbus-0")["task"]
     Path(jar).write_bytes(base64.b64decode(cluster.run("exec", task, "--", "base64", "/apache-storm/examples/count.jar")))
@@ -56,6 +57,14 @@ with Cluster() as cluster:
     assert workers() == [1, 1]
     logs = cluster.call("logs", cluster.pod("storm", "supervisor-0")["task"])
     assert any(":count-1-" in line and line.endswith(f" greeting: {GREETING}") for line in logs.stderr.splitlines())
+
+    tasks = [one["task"] for one in cluster.pods("storm")]
+    assert "client.zookeeper." in cluster.run("exec", task, "--", "cat", "/conf/storm.yaml")
+    cluster.run("zookeeper", "server", "replace", "0", "--delete-data", "--yes")
+    catch_up()
+    assert [one["task"] for one in cluster.pods("storm")] == tasks
+    pod("restart", "supervisor", "1")
+    catch_up()
 
     cluster.kill("storm", "nimbus-0")
     pod("stop", "nimbus", "0")
@@ -82,4 +91,6 @@ with Cluster() as cluster:
     cluster.run(*submit)
     cluster.run("storm", "kill", "count", "-w", "0")
     until("no topology", lambda: "No topologies" in cluster.run("storm", "list"))
+    cluster.run("package", "uninstall", "zookeeper", "--yes")
+    assert any("needs zookeeper" in warning for warning in cluster.json("package", "show", "storm")["warnings"])
     cluster.uninstall("storm", "zookeeper", "kafka")

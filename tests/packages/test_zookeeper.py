@@ -1,5 +1,7 @@
 """ZooKeeper keeps a write that only one volume has, through a replacement and through the loss of the two other volumes."""
 
+import json
+
 from cluster import Cluster, until
 
 with Cluster() as cluster:
@@ -15,7 +17,14 @@ with Cluster() as cluster:
         assert server["state"] != "READY", "an empty server and an outdated one have formed a quorum"
         return "has not joined a quorum" in (server["waiting"] or "")
 
+    # The older task of another team would win an ordinary VIP.
+    ports = [{"port": 0, "labels": {"VIP_0": "client.zookeeper:2181"}}]
+    cluster.run("service", "add", "-", "--wait", text=json.dumps({"id": "/ads/zk", "cmd": "sleep 600", "cpus": 0.1, "portDefinitions": ports}))
     cluster.install("zookeeper")
+    vip = cluster.json("package", "endpoints", "zookeeper")["endpoints"][0]["vip"]
+    ask = f"exec 3<> /dev/tcp/{vip.replace(':', '/')}; echo srvr >&3; head -1 <&3"
+    assert "Zookeeper version" in cluster.run("run", "--", "bash", "-c", ask)
+    cluster.run("service", "remove", "/ads/zk", "--wait")
     cluster.run("zookeeper", "cli", "create", "/bird", "wren")
     cluster.answered("zookeeper")
     assert cluster.call("zookeeper", "cli", "get", "/fish").returncode == 1
@@ -23,7 +32,10 @@ with Cluster() as cluster:
 
     pod("stop", "2")
     cluster.run("zookeeper", "cli", "set", "/bird", "grey heron")
+    assert cluster.json("package", "show", "zookeeper")["status"] == "RUNNING"
     pod("stop", "0")
+    shown = cluster.json("package", "show", "zookeeper")
+    assert shown["status"] == "WAITING" and "start server 0,2" in shown["waiting"], shown["waiting"]
     replace = ("zookeeper", "server", "replace", "1", "--delete-data", "--yes", "--timeout=1s")
     assert cluster.call(*replace).returncode == 6
     assert cluster.call(*replace, "--accept-data-loss").returncode == 124

@@ -61,8 +61,13 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         let installation = find(&call.access, &snapshot, name)?;
         let users = snapshot.installations.values().filter(|other| call.access.sees(&other.role));
         let used_by =
-            users.filter(|other| installation.is_used_by(other)).map(|it| it.name.clone()).collect();
-        Ok::<_, Fault>(Detail { used_by, ..detail(call, &snapshot, installation) })
+            users.clone().filter(|other| installation.is_used_by(other)).map(|it| it.name.clone()).collect();
+        let mut shown = Detail { used_by, ..detail(call, &snapshot, installation) };
+        let missing = users.filter(|other| other.is_uninstalled() && other.is_used_by(installation));
+        shown.warnings.extend(
+            missing.map(|it| format!("it needs {}, which is uninstalled; install that again", it.name)),
+        );
+        Ok::<_, Fault>(shown)
     };
     let (force, delete_data) = (call.flag("force", false)?, call.flag("delete_data", false)?);
     match (call.method(), path) {

@@ -89,10 +89,13 @@ impl Survey<'_> {
         let settled = waiting.is_none() && is_complete && installation.state != State::Uninstalling;
         let runs = |kind: &String| installation.of_kind(kind).any(|(_, pod)| pod.runs());
         let instances = present.iter().filter(|(_, pod)| pod.runs()).count() as u32;
+        // The stop itself is complete, so this leaves the installation settled.
+        let no_quorum = self.stopped_quorum().filter(|_| installed && instances > 0);
         let status = match cause.map(|pod| rank(&pod)) {
             Some(0) => Status::Delayed,
             Some(1) if actions.steps.is_empty() => Status::Waiting,
             _ if !settled => Status::Deploying,
+            _ if no_quorum.is_some() => Status::Waiting,
             _ if instances == 0 && !present.is_empty() => Status::Suspended,
             _ if instances == 0 || release.plan.idle_without.as_ref().is_some_and(|kind| !runs(kind)) => {
                 Status::Idle
@@ -119,7 +122,7 @@ impl Survey<'_> {
             cpus_milli: shapes.clone().map(|shape| shape.cpus_milli).sum(),
             mem_bytes: shapes.clone().map(|shape| shape.mem_bytes).sum(),
             disk_bytes: shapes.map(|shape| shape.disk_bytes).sum(),
-            waiting,
+            waiting: waiting.or(no_quorum),
             ui: endpoints
                 .iter()
                 .filter(|it| it.healthy)

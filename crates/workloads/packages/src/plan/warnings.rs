@@ -35,6 +35,24 @@ impl Survey<'_> {
         })
     }
 
+    /// Says so if a pod type has no majority, because the operator has stopped its pods.
+    pub(crate) fn stopped_quorum(&self) -> Option<String> {
+        let (installation, name) = (self.installation, &self.installation.name);
+        installation.release().plan.pod.iter().filter(|(_, it)| it.quorum).find_map(|(kind, _)| {
+            // A pod that has never started has not joined.
+            let voters =
+                || installation.of_kind(kind).filter(|(_, pod)| pod.is_member() && pod.place.is_some());
+            let stopped =
+                Vec::from_iter(voters().filter(|(_, pod)| !pod.runs()).map(|(id, _)| id.index.to_string()));
+            (!stopped.is_empty() && stopped.len() * 2 >= voters().count()).then(|| {
+                format!(
+                    "the {kind} pods have no quorum; use `proffer package pod {name} start {kind} {}`",
+                    stopped.join(",")
+                )
+            })
+        })
+    }
+
     fn single_point_of_failure(&self, kind: &str) -> Option<String> {
         let (installation, name) = (self.installation, &self.installation.name);
         let members = installation.of_kind(kind).filter(|(_, pod)| pod.is_member());
