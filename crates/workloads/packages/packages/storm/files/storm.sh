@@ -28,7 +28,6 @@ case $mode in
     nimbus) daemon nimbus.Nimbus -XX:MaxRAMPercentage=35 'storm.scheduler: ContainerScheduler' "$@" ;;
     supervisor)
         share=$(((MEM - 256) / SLOTS))
-        [ $share -ge 512 ] || { echo "$SLOTS slots need more memory; set supervisor.mem=$((256 + 512 * SLOTS)) or more" >&2; exit 1; }
         ports=$(echo "$PORT_SLOT1,$PORT_SLOT2,$PORT_SLOT3,$PORT_SLOT4" | cut -d, -f"1-$SLOTS")
         # Each worker has a second JVM, which copies its output.
         daemon supervisor.Supervisor -Xmx128m "supervisor.thrift.port: $PORT_THRIFT" "supervisor.slots.ports: [$ports]" \
