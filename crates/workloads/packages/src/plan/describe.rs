@@ -11,7 +11,7 @@ use crate::plan::{AgentState, PodId, Survey, TaskState, VolumeState};
 const KEPT: &str = "its data is kept; `proffer volume destroy` or an uninstall with --delete-data deletes it";
 
 impl Survey<'_> {
-    fn is_healthy(&self, id: &PodId) -> bool {
+    pub(crate) fn is_healthy(&self, id: &PodId) -> bool {
         let agent =
             self.installation.pods[id].place.as_ref().and_then(|it| self.actual.cluster.agent(it.agent));
         self.ready(id).is_some() && !agent.is_some_and(|agent| agent.contact.is_silent())
@@ -122,7 +122,7 @@ impl Survey<'_> {
             cpus_milli: shapes.clone().map(|shape| shape.cpus_milli).sum(),
             mem_bytes: shapes.clone().map(|shape| shape.mem_bytes).sum(),
             disk_bytes: shapes.map(|shape| shape.disk_bytes).sum(),
-            waiting: waiting.or(no_quorum),
+            waiting: waiting.into_iter().chain(no_quorum).reduce(|pod, quorum| format!("{pod}; {quorum}")),
             ui: endpoints
                 .iter()
                 .filter(|it| it.healthy)

@@ -35,7 +35,7 @@ impl Survey<'_> {
         })
     }
 
-    /// Says so if a pod type has no majority, because the operator has stopped its pods.
+    /// Says so if a pod type has no majority while some of its pods are stopped.
     pub(crate) fn stopped_quorum(&self) -> Option<String> {
         let (installation, name) = (self.installation, &self.installation.name);
         installation.release().plan.pod.iter().filter(|(_, it)| it.quorum).find_map(|(kind, _)| {
@@ -44,7 +44,8 @@ impl Survey<'_> {
                 || installation.of_kind(kind).filter(|(_, pod)| pod.is_member() && pod.place.is_some());
             let stopped =
                 Vec::from_iter(voters().filter(|(_, pod)| !pod.runs()).map(|(id, _)| id.index.to_string()));
-            (!stopped.is_empty() && stopped.len() * 2 >= voters().count()).then(|| {
+            let serving = voters().filter(|(id, _)| self.is_healthy(id)).count();
+            (!stopped.is_empty() && serving * 2 <= voters().count()).then(|| {
                 format!(
                     "the {kind} pods have no quorum; use `proffer package pod {name} start {kind} {}`",
                     stopped.join(",")
