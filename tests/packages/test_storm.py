@@ -59,6 +59,13 @@ with Cluster() as cluster:
     assert any(":count-1-" in line and line.endswith(f" greeting: {GREETING}") for line in logs.stderr.splitlines())
 
     tasks = [one["task"] for one in cluster.pods("storm")]
+    for command, why in [
+        ("upgrade storm --set=supervisor.slots=4 --dry-run", "supervisor.mem=2304"),
+        ("pod zookeeper stop server 1,2", "would stop storm"),
+        ("uninstall zookeeper", "would stop storm"),
+    ]:
+        refused = cluster.call("package", *command.split())
+        assert refused.returncode == 2 and why in refused.stderr, refused
     assert "client.zookeeper." in cluster.run("exec", task, "--", "cat", "/conf/storm.yaml")
     cluster.run("zookeeper", "server", "replace", "0", "--delete-data", "--yes")
     catch_up()

@@ -2,6 +2,7 @@
 
 use std::io::IsTerminal;
 
+use proffer_packages::Package;
 use proffer_packages::plan::records::{Detail, Preview, State};
 use serde_json::{Value, json};
 
@@ -27,6 +28,21 @@ pub(super) fn confirm(question: &str, yes: bool) -> Result<(), Failure> {
     let agreed =
         yes || !std::io::stdin().is_terminal() || ["y", "yes"].contains(&&*ask(&format!("{question} [y/N]")));
     agreed.then_some(()).ok_or_else(cancelled)
+}
+
+/// The pod type that the package protects, if another package uses it.
+pub(super) fn protected_kind(detail: &Detail) -> Option<String> {
+    let kind = Package::from_files(detail.files.clone()).ok()?.installation().ok()?.protect;
+    kind.filter(|_| !detail.used_by.is_empty() && detail.summary.state == State::Installed)
+}
+
+/// Asks before `action` stops the packages that use this one. Scripts need `--yes`.
+pub(super) fn confirm_outage(action: &str, detail: &Detail) -> Result<(), Failure> {
+    let what = clean(&format!("{action} would stop {}", detail.used_by.join(", ")));
+    if !std::io::stdin().is_terminal() {
+        return Err(Failure::new(Code::Usage, what).next("nothing was changed: add --yes to confirm"));
+    }
+    confirm(&format!("{what}. Continue?"), false)
 }
 
 pub(super) fn fits(preview: &Preview) -> Result<(), Failure> {
@@ -90,11 +106,13 @@ pub(super) async fn uninstall(
     wait: WaitArgs,
     out: &Out,
 ) -> Result<(), Failure> {
-    let users = detail(cluster, name).await?.used_by;
-    if !users.is_empty() {
-        render::warn(&[format!("{name} is used by {}", users.join(", "))]);
+    let before = detail(cluster, name).await?;
+    if !before.used_by.is_empty() {
+        render::warn(&[format!("{name} is used by {}", before.used_by.join(", "))]);
     }
-    if !delete_data {
+    if !delete_data && !yes && protected_kind(&before).is_some() {
+        confirm_outage(&format!("uninstalling {name}"), &before)?;
+    } else if !delete_data {
         confirm(&format!("Stop and uninstall {name}? Its volumes are kept."), yes)?;
     } else if !yes {
         let preview: Preview =

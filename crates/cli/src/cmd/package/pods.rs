@@ -27,6 +27,9 @@ impl Order<'_> {
         if !args.yes && (args.delete_data || args.accept_data_loss || args.force || verb == "replace") {
             self.confirm(cluster).await?;
         }
+        if !args.yes && verb == "stop" {
+            self.check_quorum(&detail(cluster, name).await?)?;
+        }
         // One at a time, so that a replicated system stays available. But pods that start may wait for each other.
         let batch = if verb == "start" { args.indexes.0.len() } else { 1 };
         let mut changed: Vec<Pod> = Vec::new();
@@ -74,6 +77,17 @@ impl Order<'_> {
             return Ok(());
         };
         Err(Failure::new(Code::Usage, mistake))
+    }
+
+    fn check_quorum(&self, detail: &Detail) -> Result<(), Failure> {
+        let pods = || detail.pods.iter().filter(|pod| pod.kind == self.kind);
+        let stays =
+            |pod: &&Pod| pod.serves && self.args.indexes.0.iter().all(|index| u32::from(*index) != pod.index);
+        let (left, all) = (pods().filter(stays).count(), pods().count());
+        if left * 2 > all || change::protected_kind(detail).as_deref() != Some(self.kind) {
+            return Ok(());
+        }
+        change::confirm_outage(&format!("{left} of {all} {} pods have no quorum, which", self.kind), detail)
     }
 
     /// Says what is lost, and asks on a terminal. Scripts need `--yes` only to destroy volumes.
