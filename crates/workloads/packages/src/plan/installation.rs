@@ -265,7 +265,12 @@ impl Installation {
                 )));
             }
         }
-        let agents = || actual.cluster.agents().filter(|it| it.takes_tasks() && it.edge_pool().is_none());
+        let agents = || {
+            actual
+                .cluster
+                .agents()
+                .filter(|it| it.takes_tasks() && !it.total.contains_key(&proffer_types::Role::public()))
+        };
         let distinct = |field| BTreeSet::from_iter(agents().filter_map(|it| it.value(field))).len();
         let release = match earlier {
             Some(earlier) => release.following(earlier.release())?,

@@ -1,6 +1,7 @@
 //! What follows from pods that join, leave or move.
 
-use proffer_types::AgentId;
+use proffer_cluster::testing::agent;
+use proffer_types::{AgentId, Role};
 use serde_json::json;
 
 use super::cluster::Cluster;
@@ -55,6 +56,22 @@ fn three_zones_become_the_domains() {
         [0, 1, 2].map(|index| context["pods"]["controller"][index]["failure_domain"].clone()),
         ["a", "b", "c_2fd"]
     );
+}
+
+#[test]
+fn agents_with_an_edge_proxy_count_as_failure_domains_unless_they_are_public() {
+    for (role, expected) in
+        [(Role::new("proffer").unwrap().on_public().unwrap(), true), (Role::public(), false)]
+    {
+        let mut cluster = Cluster::new(0);
+        for number in 1..=3 {
+            let mut agent =
+                agent(number, [(Role::star(), Cluster::total()), (role.clone(), Cluster::total())].into());
+            agent.attributes.insert("zone".into(), number.to_string());
+            cluster.masters.join(agent);
+        }
+        assert_eq!(cluster.candidate(LOG, json!({})).unwrap().by_zone, expected, "{role}");
+    }
 }
 
 #[test]
