@@ -71,6 +71,7 @@ with Cluster() as cluster:
     catch_up()
     assert [one["task"] for one in cluster.pods("storm")] == tasks
     pod("restart", "supervisor", "1")
+    assert sum(workers()) == 2, "the restart returned before its worker ran again"
     catch_up()
 
     cluster.kill("storm", "nimbus-0")

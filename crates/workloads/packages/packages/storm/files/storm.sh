@@ -1,6 +1,7 @@
 # storm.sh nimbus|supervisor [SETTING…]
 # storm.sh submit [-cKEY=VALUE…] JAR CLASS [ARG…]
 # storm.sh command CLASS [ARG…]
+# storm.sh await
 #
 # This replaces the launcher `storm`, which starts a JVM for each setting that it reads.
 set -eu
@@ -46,4 +47,5 @@ case $mode in
         $client $confined -Dstorm.options="$options" -Dstorm.jar="$1" -cp "$home/lib-worker/*:$home/extlib/*:$1:$STORM_CONF_DIR" "${@:2}"
         ;;
     command) exec $client -cp "$classes" "org.apache.storm.command.$1" "${@:2}" ;;
+    await) exec $client -Xmx64m -Dstorm.options=storm.nimbus.retry.times=0 -cp "$classes:/tmp/classes" AwaitWorkers ;;
 esac
