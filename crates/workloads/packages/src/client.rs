@@ -252,7 +252,16 @@ impl Package {
     /// # Errors
     /// If the file is invalid.
     pub fn installation(&self) -> Result<Installation, Error> {
-        self.toml("install.toml")
+        let installation: Installation = self.toml("install.toml")?;
+        if let Some(kind) = &installation.protect
+            && self.toml::<toml::Table>("plan.toml")?.get("pod").and_then(|pods| pods.get(kind)).is_none()
+        {
+            return Err(Error::in_file(
+                "install.toml",
+                format!("protect: plan.toml has no pod type `{kind}`"),
+            ));
+        }
+        Ok(installation)
     }
 
     /// The images in its `layout.toml`; none without that file.
@@ -374,5 +383,11 @@ mod tests {
                 package(&[(COMMANDS, &format!("[[command]]\n{text}"))]).unwrap().commands().unwrap_err();
             assert!(error.message.contains(cause), "{text}: {error}");
         }
+    }
+
+    #[test]
+    fn only_a_pod_type_can_be_protected() {
+        let error = package(&[("install.toml", "protect = 'sever'")]).unwrap().installation().unwrap_err();
+        assert!(error.to_string().contains("no pod type `sever`"), "{error}");
     }
 }

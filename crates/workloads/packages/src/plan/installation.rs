@@ -266,10 +266,7 @@ impl Installation {
             }
         }
         let agents = || {
-            actual
-                .cluster
-                .agents()
-                .filter(|it| it.takes_tasks() && !it.total.contains_key(&proffer_types::Role::public()))
+            actual.cluster.agents().filter(|it| it.takes_tasks() && !it.total.contains_key(&Role::public()))
         };
         let distinct = |field| BTreeSet::from_iter(agents().filter_map(|it| it.value(field))).len();
         let release = match earlier {
