@@ -247,8 +247,12 @@ tar -cf cached.tar -C root ."#;
 
 #[tokio::test]
 async fn a_drivers_libraries_open_by_their_soname_and_displace_no_others() {
-    if !is_root("a_drivers_libraries_open_by_their_soname_and_displace_no_others") {
+    const TEST: &str = "a_drivers_libraries_open_by_their_soname_and_displace_no_others";
+    if !is_root(TEST) {
         return;
+    }
+    if Command::new("cc").arg("--version").output().is_err() {
+        return println!("SKIPPED: {TEST}: there is no cc");
     }
     let dir = directory();
     sh(dir.path(), LIBRARIES);
