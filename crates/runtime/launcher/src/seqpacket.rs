@@ -253,7 +253,22 @@ fn recv_message(
             header = libc::CMSG_NXTHDR(&message, header);
         }
     }
+    if length == 0 && has_datagram(connection) {
+        return recv_message(connection, body);
+    }
     Ok((length, message.msg_flags, descriptors))
+}
+
+/// Whether a datagram is queued. Linux checks the queue before it checks for a shutdown (`__unix_dgram_recvmsg`), so a
+/// read reports EOF too early if the peer sends and closes in between.
+fn has_datagram(connection: BorrowedFd<'_>) -> bool {
+    let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC | MsgFlags::MSG_DONTWAIT;
+    loop {
+        match nix::sys::socket::recv(connection.as_raw_fd(), &mut [], flags) {
+            Err(Errno::EINTR | Errno::ECONNRESET) => {}
+            result => return result.is_ok_and(|length| length > 0),
+        }
+    }
 }
 
 /// The length of the datagram that waits, so that no more is allocated than it takes; `None` at the end.
@@ -261,6 +276,7 @@ fn next_length(connection: BorrowedFd<'_>) -> Result<Option<usize>, Error> {
     loop {
         let flags = MsgFlags::MSG_PEEK | MsgFlags::MSG_TRUNC;
         match nix::sys::socket::recv(connection.as_raw_fd(), &mut [], flags) {
+            Ok(0) if has_datagram(connection) => {}
             Ok(0) => return Ok(None),
             Ok(length) => return Ok(Some(length)),
             // As above.
@@ -366,5 +382,17 @@ mod tests {
         assert_eq!(got.descriptors.len(), DESCRIPTORS_MAX);
         drop(got);
         assert_eq!(nix::unistd::read(&read, &mut [0; 1]), Ok(0), "nobody holds the other end any more");
+    }
+
+    #[test]
+    fn an_early_eof_loses_no_datagram() {
+        let (own, other) = pair().expect("pair");
+        // An empty datagram reads exactly like the kernel's early EOF, which is too rare to wait for.
+        assert_eq!(nix::unistd::write(&other, b""), Ok(0));
+        send(other.as_fd(), b"last", &[]).expect("send");
+        drop(other);
+        let mut receiver = Receiver::default();
+        assert_eq!(receiver.recv(own.as_fd()).expect("recv").expect("a datagram").body, b"last");
+        assert!(matches!(receiver.recv(own.as_fd()), Ok(None)));
     }
 }
