@@ -253,13 +253,8 @@ impl Package {
     /// If the file is invalid.
     pub fn installation(&self) -> Result<Installation, Error> {
         let installation: Installation = self.toml("install.toml")?;
-        if let Some(kind) = &installation.protect
-            && self.toml::<toml::Table>("plan.toml")?.get("pod").and_then(|pods| pods.get(kind)).is_none()
-        {
-            return Err(Error::in_file(
-                "install.toml",
-                format!("protect: plan.toml has no pod type `{kind}`"),
-            ));
+        if installation.protect.is_some() && self.file("plan.toml").is_none() {
+            return Err(Error::in_file("install.toml", "`protect` needs a plan.toml"));
         }
         Ok(installation)
     }
@@ -388,6 +383,10 @@ mod tests {
     #[test]
     fn only_a_pod_type_can_be_protected() {
         let error = package(&[("install.toml", "protect = 'sever'")]).unwrap().installation().unwrap_err();
+        assert!(error.to_string().contains("needs a plan.toml"), "{error}");
+        let plan = "[pod.server]\ncpus = 1\nmem = 64\nargv = ['serve']";
+        let package = package(&[("install.toml", "protect = 'sever'"), ("plan.toml", plan)]).unwrap();
+        let error = crate::plan::Release::new(package, serde_json::json!({})).unwrap_err();
         assert!(error.to_string().contains("no pod type `sever`"), "{error}");
     }
 }

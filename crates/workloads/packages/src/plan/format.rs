@@ -293,6 +293,11 @@ impl Plan {
         if let Some(kind) = plan.idle_without.as_ref().filter(|kind| !plan.pod.contains_key(*kind)) {
             return Err(format!("idle_without: there is no pod type `{kind}`"));
         }
+        // Other errors in that file are left to the client, so that stored releases still open.
+        let protected = package.installation().ok().and_then(|it| it.protect);
+        if let Some(kind) = protected.filter(|kind| !plan.pod.contains_key(kind)) {
+            return Err(format!("there is no pod type `{kind}`, which install.toml protects"));
+        }
         for (name, Endpoint { pod, port, leader_vip, vip, .. }) in &plan.endpoints {
             if !plan.pod.get(pod).is_some_and(|pod| pod.ports.contains(port)) {
                 return Err(format!("endpoints.{name}: there is no pod type `{pod}` with a port `{port}`"));
