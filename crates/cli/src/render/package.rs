@@ -233,6 +233,13 @@ pub(crate) fn warn(warnings: &[String]) {
     warnings.iter().for_each(|warning| tell!("proffer: warning: {}", clean(warning)));
 }
 
+/// Prints the warnings that are not in `shown`, and adds them to it.
+pub(crate) fn warn_once(warnings: &[String], shown: &mut Vec<String>) {
+    let new = Vec::from_iter(warnings.iter().filter(|warning| !shown.contains(warning)).cloned());
+    warn(&new);
+    shown.extend(new);
+}
+
 fn table<R: Record>(out: &Out, rows: &[R]) -> String {
     if rows.is_empty() { String::new() } else { out.list_text(rows, text::now_ms()) + "\n" }
 }

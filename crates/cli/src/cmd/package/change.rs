@@ -67,7 +67,7 @@ pub(super) async fn update(
 ) -> Result<(), Failure> {
     let request =
         |dry_run: bool| request(method, &format!("{route}dry_run={dry_run}")).with_json(body.to_string());
-    let preview: Preview = api::call(cluster, request(true)).await?;
+    let mut preview: Preview = api::call(cluster, request(true)).await?;
     render::warn(&preview.warnings);
     if args.dry_run {
         out.said(&preview, &render::changes(&preview))?;
@@ -86,6 +86,7 @@ pub(super) async fn update(
         }
         _ => failure,
     })?;
+    render::warn_once(&detail.warnings, &mut preview.warnings);
     if let Some(why) = &detail.rolled_back {
         return Err(Failure::new(
             Code::Failed,

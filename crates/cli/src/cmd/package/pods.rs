@@ -33,13 +33,18 @@ impl Order<'_> {
         // One at a time, so that a replicated system stays available. But pods that start may wait for each other.
         let batch = if verb == "start" { args.indexes.0.len() } else { 1 };
         let mut changed: Vec<Pod> = Vec::new();
+        let mut warned = Vec::new();
         for indexes in args.indexes.0.chunks(batch) {
             let before = detail(cluster, name).await?;
             for index in indexes {
-                render::warn(&api::call::<Detail>(cluster, self.request(*index, false)).await?.warnings);
+                let accepted: Detail = api::call(cluster, self.request(*index, false)).await?;
+                render::warn_once(&accepted.warnings, &mut warned);
             }
             let is_done = |now: &Detail| indexes.iter().all(|index| self.is_done(*index, &before, now));
             let after = wait::until(cluster, name, args.wait, is_done).await?;
+            if let Some(after) = &after {
+                render::warn_once(&after.warnings, &mut warned);
+            }
             changed.extend(indexes.iter().filter_map(|index| self.pod(after.as_ref()?, *index)).cloned());
             let has_old_volume =
                 |pod: &&Pod| pod.volume.is_some() && before.pods.iter().any(|old| old.volume == pod.volume);

@@ -131,6 +131,8 @@ pub(crate) struct Pod {
     pub notices: BTreeSet<String>,
     /// The warning of its last `caught_up`.
     pub warning: Option<String>,
+    /// The warning of its `after_ready` in this epoch.
+    pub ready_warning: Option<String>,
     /// The failure domain in which its data began. A replacement on the same agent keeps it.
     pub first_domain: String,
     /// The [membership](Installation::membership) for which `clean_up` has succeeded.
@@ -402,7 +404,7 @@ impl Installation {
     pub(crate) fn renew(&mut self, id: &PodId) -> &mut Pod {
         self.last_epoch += 1;
         let pod = self.pods.entry(id.clone()).or_default();
-        (pod.epoch, pod.proven) = (self.last_epoch, false);
+        (pod.epoch, pod.proven, pod.ready_warning) = (self.last_epoch, false, None);
         pod
     }
 

@@ -196,6 +196,8 @@ impl Survey<'_> {
             if let Some(task) = self.ready(id).filter(|_| !pod.proven) {
                 pod.proven = self.is_done(id, HookKind::AfterReady, Some(task));
                 pod.on_trial.take_if(|_| pod.proven);
+                pod.ready_warning =
+                    self.hook(id, HookKind::AfterReady, task).1.and_then(|it| it.warning.clone());
             }
             let image = &self.installation.definition(id).1.image;
             match self.task(id).map(|(_, task)| &task.state) {

@@ -22,7 +22,11 @@ impl Installation {
     /// Further warnings, which may contain the output of hooks.
     pub fn notices(&self) -> impl Iterator<Item = String> {
         self.present().flat_map(|(id, pod)| {
-            pod.notices.iter().chain(&pod.warning).map(move |notice| format!("{id}: {notice}"))
+            pod.notices
+                .iter()
+                .chain(&pod.warning)
+                .chain(&pod.ready_warning)
+                .map(move |notice| format!("{id}: {notice}"))
         })
     }
 }

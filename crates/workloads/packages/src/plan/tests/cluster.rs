@@ -284,7 +284,8 @@ impl Cluster {
     }
 
     pub(super) fn end(&mut self, hook: &Hook, succeeds: bool) {
-        let result = if succeeds { Ok(None) } else { Err("exited with 1".into()) };
+        let warning = hook.argv[0].strip_prefix("warning: ").map(str::to_owned);
+        let result = if succeeds { Ok(warning) } else { Err("exited with 1".into()) };
         self.actual.hook_ended(&hook.id, result, self.now);
     }
 

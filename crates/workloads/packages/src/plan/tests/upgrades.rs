@@ -4,7 +4,7 @@ use serde_json::json;
 
 use super::cluster::Cluster;
 use super::copies::{CHECKED, PAIR};
-use super::release;
+use super::{WEB, release};
 use crate::plan::Verb;
 
 fn pair(more: &str) -> Cluster {
@@ -29,6 +29,19 @@ fn a_bad_update_is_rolled_back_without_stopping_the_leader() {
         let detail = cluster.change(|it| it.rollback(0).unwrap()).detail();
         assert_eq!((&detail.options["motto"], detail.rolled_back), (&json!("good"), None));
     }
+}
+
+#[test]
+fn a_warning_of_after_ready_lasts_until_the_next_start() {
+    let mut cluster = Cluster::new(2);
+    let plan = format!("{WEB}after_ready = {{ command = ['{{{{motto}}}}'] }}");
+    let notices = |cluster: &mut Cluster| Vec::from_iter(cluster.installed().notices());
+    assert_eq!(
+        notices(cluster.install(&plan, json!({"motto": "warning: slow"}))),
+        ["web-0: slow", "web-1: slow"]
+    );
+    assert_eq!(notices(cluster.order("web-0", Verb::Stop)), ["web-1: slow"]);
+    assert!(notices(cluster.update(json!({"motto": "fine", "mem": 256}))).is_empty());
 }
 
 #[test]
