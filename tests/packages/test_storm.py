@@ -1,6 +1,7 @@
 """A topology counts every record of a Kafka topic at least once, through the loss of Nimbus and of the supervisors."""
 
 import base64
+import socket
 import subprocess
 import threading
 from pathlib import Path
@@ -8,6 +9,12 @@ from pathlib import Path
 from cluster import PROFFER, Cluster, until
 
 GREETING = "it's 100%, [a+b] $HOME"
+
+
+def listens(host: str, port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex((host, port)) == 0
+
 
 with Cluster() as cluster:
     sent: list[int] = []
@@ -71,7 +78,9 @@ with Cluster() as cluster:
     catch_up()
     assert [one["task"] for one in cluster.pods("storm")] == tasks
     pod("restart", "supervisor", "1")
-    assert sum(workers()) == 2, "the restart returned before its worker ran again"
+    slots = [(one["address"], port) for one in cluster.pods("storm") for name, port in one["ports"].items() if name.startswith("slot")]
+    assert sum(listens(*slot) for slot in slots) == 2, "the restart returned before its worker listened again"
+    assert sum(workers()) == 2
     catch_up()
 
     cluster.kill("storm", "nimbus-0")
@@ -93,10 +102,16 @@ with Cluster() as cluster:
     cluster.run("storm", "rebalance", "count", "-w", "0", "-n", "1")
     until("one worker", lambda: workers() == [1])
     assert "count " in cluster.run("storm", "list")
+    pod("stop", "nimbus", "0")
+    restart = cluster.call("package", "pod", "storm", "restart", "supervisor", "0")
+    assert restart.returncode == 0 and "Nimbus did not answer" in restart.stderr, restart
+    pod("start", "nimbus", "0")
     # Without the jar, Nimbus still has to lead.
     pod("replace", "nimbus", "0", "--accept-data-loss", "--delete-data", "--yes")
     cluster.settle("storm")
-    cluster.run(*submit)
+    cluster.run(*submit[:2], "--conf=topology.worker.childopts=-XX:+NoSuchOption", *submit[2:])
+    upgrade = cluster.call("package", "upgrade", "storm", "--set=supervisor.mem=1600", "--yes")
+    assert upgrade.returncode == 0 and "workers were still down" in upgrade.stderr and "did not answer" not in upgrade.stderr, upgrade
     cluster.run("storm", "kill", "count", "-w", "0")
     until("no topology", lambda: "No topologies" in cluster.run("storm", "list"))
     cluster.run("package", "uninstall", "zookeeper", "--yes")

@@ -10,18 +10,22 @@ import org.apache.storm.utils.NimbusLeaderNotFoundException;
 import org.apache.storm.utils.Utils;
 
 /**
- * Waits until the workers of all topologies listen. The wait is bounded and does not fail, because a topology that
+ * Waits until the workers of all topologies listen. The wait is bounded and only warns, because a topology that
  * crashes, or a lost Nimbus, must not block or roll back changes to the supervisors.
  */
 public class AwaitWorkers {
     public static void main(String[] args) throws InterruptedException {
         var deadline = Instant.now().plusSeconds(120);
         try (var nimbus = NimbusClient.Builder.withConf(Utils.readStormConfig()).withTimeout(30_000).build()) {
-            while (!areRunning(nimbus.getClient()) && Instant.now().isBefore(deadline)) {
+            while (!areRunning(nimbus.getClient())) {
+                if (Instant.now().isAfter(deadline)) {
+                    System.out.println("warning: some workers were still down two minutes after it started; see the supervisors' logs");
+                    return;
+                }
                 Thread.sleep(1000);
             }
         } catch (NimbusLeaderNotFoundException | TException error) {
-            System.err.println("not waiting for workers, because Nimbus does not answer: " + error);
+            System.out.println("warning: its workers were not checked when it started, because Nimbus did not answer");
         }
     }
 
