@@ -57,7 +57,10 @@ impl Secured {
     /// The same for a given cluster.
     pub(super) async fn of(cluster: Cluster) -> Self {
         let keyring = secure::enable(&cluster).await.expect("keys");
-        Self { cluster, keyring }
+        let secured = Self { cluster, keyring };
+        // Each agent reconnects to switch to TLS, which rescinds its offers.
+        secure::agents_joined(&secured.root(), secured.cluster.agents.len()).await;
+        secured
     }
 
     /// Adds a second master. Returns the addresses of the leader and of the other one.
