@@ -205,7 +205,12 @@ fn group(given: pb::LaunchGroup, at: &Path<'_>, problems: &mut Problems) -> Opti
 
 /// Checks a spec as an Accept would, without needing an offer.
 pub fn check_spec(spec: &TaskSpec) -> Result<(), Malformed> {
-    parse(|problems| kept_spec(Some(crate::to_proto::task_spec(spec)), &Path::Root, problems).map(drop))
+    lone_spec(crate::to_proto::task_spec(spec)).map(drop)
+}
+
+/// Converts a spec outside of an Accept.
+pub fn lone_spec(given: crate::common::v1::TaskSpec) -> Result<Arc<TaskSpec>, Malformed> {
+    parse(|problems| kept_spec(Some(given), &Path::Root, problems))
 }
 
 /// Converts a spec and checks its size in the replicated state.

@@ -40,8 +40,8 @@ use crate::malformed::{Path, Problems};
 pub use admin::*;
 pub use agents::{agent_message, data_chunk, data_request, master_message, restore_specs};
 pub use calls::{
-    accept, accept_operation, acknowledge, check_spec, decline, kill, reconcile, revive, send_message,
-    shutdown_executor, subscribe, suppress, teardown, update_framework,
+    accept, accept_operation, acknowledge, check_spec, decline, kill, lone_spec, reconcile, revive,
+    send_message, shutdown_executor, subscribe, suppress, teardown, update_framework,
 };
 pub use claim_orders::*;
 pub use commands::entry;
