@@ -4,7 +4,7 @@
 //! home directory has a backup, the recovery key, tokens, the image's name, and the output of `ps -a -o json`. None of these
 //! keys protects anything.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::operator::{OPERATE, Operator};
 use crate::site::site;
@@ -207,6 +207,112 @@ fn jobs_networks_devices_and_projects_of_0_4_0_open() {
         "sed -i 's/echo start/echo update/' compose.yaml\nproffer service add compose.yaml --wait",
     );
     serves(4);
+}
+
+/// What release 0.5.0 (`53f72685`) stored on two machines that then lost power. The rollout of the project `shop` waits for the
+/// health of `db`, which needs `/var/lib/tools/upgraded`; the job `migrate` and the service `web` follow. Two runs are queued behind
+/// `eng/hog`. A PostgreSQL pair has failed over to `server-1`. Its image and all its files but `PG_VERSION` are left out for their
+/// size, so it cannot start. The home directory is as for 0.4.0.
+#[test]
+fn projects_queues_settings_and_pairs_of_0_5_0_open() {
+    const ARCHIVES: [(&str, &[u8]); 2] = [
+        (MACHINE, include_bytes!("../../../../tests/data/53f72685/secured.tar.gz")),
+        ("second", include_bytes!("../../../../tests/data/53f72685/second.tar.gz")),
+    ];
+    let test = "projects_queues_settings_and_pairs_of_0_5_0_open";
+    if std::env::consts::ARCH != "x86_64" {
+        return println!("SKIPPED: {test}: the stored image is for x86-64");
+    }
+    let Some(site) = site(test, ARCHIVES.map(|(name, _)| name)) else { return };
+    for machine in &site.machines {
+        machine.end();
+        machine.boot();
+    }
+    let you = Operator::new(&site, OPERATE);
+    for (name, archive) in ARCHIVES {
+        std::fs::write(you.machine(name).dir.join("lib/home/data.tar.gz"), archive).expect("written");
+        you.on(
+            name,
+            "tar -C / --numeric-owner --xattrs --xattrs-include='*' -xzf data.tar.gz
+             install -d -m 700 /var/lib/tools
+             cp \"$(command -v busybox)\" /var/lib/tools/",
+        );
+    }
+    let printed = |command: &str| -> Value {
+        serde_json::from_str(&you.on(MACHINE, &format!("cat 'printed/{command}'"))).expect("JSON")
+    };
+    let shows = |command: &str, old: &Value| {
+        you.until(MACHINE, &format!("proffer {command} -o json"), |new| has_fields(new, old))
+    };
+    let keeps = |command: &str, list: &str, keys: &[&str]| {
+        let row = |row: &Value| Value::from_iter(keys.iter().map(|key| (*key, row[key].clone())));
+        shows(
+            command,
+            &json!({list: Value::from_iter(printed(command)[list].as_array().expect("a list").iter().map(row))}),
+        );
+    };
+    let pair = "package show postgresql";
+    let is_whole = || {
+        let settings = printed("cluster settings");
+        you.until(MACHINE, "proffer cluster settings -o json", |new| {
+            let has = |old: &Value| {
+                new["settings"].as_array().expect("a list").iter().any(|it| has_fields(it, old))
+            };
+            settings["settings"].as_array().expect("a list").iter().all(has)
+                && has(&json!({"name": "defaults", "value": "0.5"}))
+        });
+        shows("secret list", &printed("secret list"));
+        keeps("network list", "networks", &["name", "subnet", "roles"]);
+        keeps(
+            "volume list",
+            "volumes",
+            &["name", "agent_id", "state", "size_bytes", "shared", "labels", "created_at"],
+        );
+        keeps(pair, "pods", &["name", "agent", "ports", "volume"]);
+        shows(pair, &json!({"options": printed(pair)["options"], "secrets": printed(pair)["secrets"]}));
+        for (name, _) in ARCHIVES {
+            assert_eq!(
+                you.on(name, "cat /var/lib/proffer/agent/volumes/server-*/data/pg/PG_VERSION"),
+                "15\n"
+            );
+        }
+    };
+    let serves = |migrations: u64| {
+        let cat = "proffer service exec shop/web -- /tools/busybox cat";
+        you.until(MACHINE, &format!("{cat} /data/log | grep -c migrated"), |count| *count == migrations);
+        let files = you.on(MACHINE, &format!("{cat} /site/motto /run/secrets/password /data/log"));
+        assert!(files.starts_with("old\nhidden\nstart\nstart\n"), "{files}");
+    };
+
+    // Without agents, nothing can have moved on yet.
+    you.on(MACHINE, "systemctl start proffer-master");
+    is_whole();
+    keeps("job queue", "queue", &["job", "run", "position", "waiting", "created_at"]);
+    keeps(pair, "pods", &["leads", "data"]);
+    for (name, _) in ARCHIVES {
+        you.on(name, "touch /var/lib/tools/upgraded\nsystemctl start proffer-agent");
+    }
+    serves(1);
+    you.on(MACHINE, "proffer admin finish-upgrade\nproffer service remove eng/hog");
+    for job in ["array", "single"] {
+        shows(&format!("job runs eng.{job}"), &json!({"runs": [{"status": "SUCCESS"}]}));
+    }
+    is_whole();
+
+    you.on(
+        MACHINE,
+        "systemctl kill proffer-master
+         find /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete
+         sed -i 's/^id = 1$/id = 2/' /etc/proffer/master.toml
+         proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key
+         systemctl start proffer-master",
+    );
+    // Nobody knows what has happened since the backup, so its runs and its rollout end.
+    shows("job runs eng.array", &json!({"runs": [{"status": "FAILED"}]}));
+    shows("agent list", &json!({"agents": [{"connected": true}, {"connected": true}]}));
+    is_whole();
+    you.on(MACHINE, "proffer service add compose.yaml --force --wait");
+    serves(2);
 }
 
 /// Whether `new` has all fields of `old`, except those that describe the present use of a volume.
