@@ -13,7 +13,7 @@ use serde::Serialize;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
-use crate::core::{Accepted, Core, ExecutorRefusal, Inventory, NodeMemory, Oversubscription, Sample};
+use crate::core::{Accepted, Core, ExecutorRefusal, Inventory, NodeMemory, Oversubscription, Phase, Sample};
 use crate::data::Wish;
 use crate::effects::{Effects, Error, Stream};
 use crate::executors::{Answer, Ears, Refusal, Said, Served};
@@ -46,6 +46,7 @@ enum Question {
     Usage(Oversubscription, Vec<Sample>, NodeMemory),
     Stop,
     StopAnnounced,
+    ShutDown,
 }
 
 /// Controls a running driver. Cheap to clone.
@@ -99,6 +100,11 @@ impl Handle {
     /// Like [`stop`](Self::stop), and tells the leader that the silence which follows is no failure.
     pub(crate) async fn stop_announced(&self) {
         let _ = self.questions.send(Question::StopAnnounced).await;
+    }
+
+    /// Stops all tasks because the machine is shutting down, and then ends the driver.
+    pub(crate) async fn shut_down(&self) {
+        let _ = self.questions.send(Question::ShutDown).await;
     }
 
     /// Ends the driver. Tasks and their supervisors go on.
@@ -230,6 +236,11 @@ impl Driver {
             for (answer, result) in self.answers.drain(..) {
                 let _ = answer.send(result);
             }
+            if self.core.has_shut_down() {
+                let left = self.core.held().filter(|held| held.phase != Phase::Ended).count();
+                tracing::info!(left, "proffer-agent has stopped its tasks, and is exiting");
+                return Ok(());
+            }
             // The worker connects again only after the old stream is closed.
             let wanted = self.core.wants_session() || self.effects.stream.is_some();
             self.wanted.send_if_modified(|before| std::mem::replace(before, wanted) != wanted);
@@ -295,13 +306,24 @@ impl Driver {
                         self.core.on_usage(settings, &samples, memory);
                     }
                     Question::Stop => return Ok(()),
+                    Question::ShutDown => {
+                        tracing::info!("the machine is shutting down: stopping all tasks");
+                        self.look_at_the_clock();
+                        self.core.on_shutdown();
+                    }
                     Question::StopAnnounced => {
+                        tracing::info!("proffer-agent is exiting; its tasks keep running");
                         let _ = tokio::time::timeout(ANNOUNCE_TIMEOUT, self.announce_stop()).await;
                         return Ok(());
                     }
                 },
                 () = sleep_until(deadline.unwrap_or(self.begun)), if deadline.is_some() => {}
-                _ = files.tick() => self.restore_files(false),
+                _ = files.tick() => {
+                    self.restore_files(false);
+                    if self.core.is_shutting_down() {
+                        service::still_stopping();
+                    }
+                }
                 _ = scan.tick() => self.core.on_volumes_tick(),
                 _ = gc.tick() => {
                     self.effects.containerizer.gc(GcPolicy::default());

@@ -11,6 +11,7 @@ use proffer_containerizer::{
     make_room, remove_all,
 };
 use proffer_support::telemetry::{Level, service};
+use proffer_support::used_dirs::StateDir;
 use proffer_types::{AgentInfo, BootId, LaunchId, Role, features};
 use proffer_wal::FsDisk;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -45,13 +46,20 @@ const CLEAN_UP: Duration = Duration::from_secs(30);
 /// What tasks must not see, where it exists, besides the agent's own directories.
 const COVERS: &[&str] = &["/etc/proffer", "/var/lib/proffer"];
 
-/// Runs the agent until SIGTERM or SIGINT. Tasks and their supervisors go on.
+/// Runs the agent until SIGTERM or SIGINT. Tasks keep running, unless the machine is shutting down.
 ///
 /// # Errors
 /// Whatever keeps it from starting or going on, for people.
 pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let level = proffer_support::telemetry::init(config.log_format, &config.log)?;
+    if flags.shut_down && !has_tasks(&config)? {
+        return Ok(());
+    }
     tracing::info!(version = env!("CARGO_PKG_VERSION"), ?config, "proffer-agent starts");
+    // Not resolved: a symbolic link may lead to the disk that is missing.
+    let configured_dir = config.work_dir.clone();
+    let state_dir = StateDir::of_agent(flags.config_file(), &configured_dir);
+    state_dir.check(config.volume_disks.iter().filter_map(volumes::ExtraDisk::any_volume))?;
     check_role_dirs(&config)?;
     allow_descriptors();
     let listener = serve::listen(config.listen).await?;
@@ -108,8 +116,17 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let inventory = scanner.as_mut().map(devices::Scanner::scan).unwrap_or_default();
     devices::check_counts(&inventory, &info.resources)?;
     let core_config = core::Config { info, boot_id, registration_ms: config.executor_registration_ms };
+    let is_new = found.identity.is_none();
     let mut core = Core::recover(core_config, found.identity, found.records, fresh_instance());
     core.on_devices(inventory.clone());
+    if is_new {
+        // Before the record, or a crash in between would look like a missing disk.
+        store.write_identity(core.identity())?;
+    }
+    state_dir.record();
+    if flags.shut_down {
+        core.on_shutdown();
+    }
     tracing::info!(resources = %core.resources(), isolation = core.info().isolation, "offering");
     if config.advertise.is_none() {
         // Recovered launches may start before there is a session.
@@ -127,6 +144,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         keys.clone(),
         discovery,
     );
+    makers.0.options = Some(options.clone().into());
     makers.0.shared_dirs.clone_from(&config.role_shared_dirs);
     let cni = Cni::new(config.cni.clone(), &options.agent_instance, work_dir, runtime_dir);
     makers.0.networks =
@@ -147,9 +165,19 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     driver
         .run()
         .await
-        .with_context(|| format!("the agent with the work directory {}", config.work_dir.display()))?;
-    tracing::info!("proffer-agent is exiting; its tasks keep running");
-    Ok(())
+        .with_context(|| format!("the agent with the work directory {}", config.work_dir.display()))
+}
+
+/// Whether the stopped agent has left a task that may still run.
+fn has_tasks(config: &Config) -> Result<bool> {
+    if !config.work_dir.join("identity").exists() {
+        return Ok(false);
+    }
+    let boot_id = detect::boot_id()?;
+    let (_store, found) = Store::open(Arc::new(FsDisk), &config.work_dir, boot_id)?;
+    let core_config = core::Config { info: AgentInfo::default(), boot_id, registration_ms: 0 };
+    let core = Core::recover(core_config, found.identity, found.records, fresh_instance());
+    Ok(core.held().any(|held| held.phase != Phase::Ended))
 }
 
 /// Only a directory that exists can be hidden from tasks.
@@ -430,15 +458,19 @@ async fn watch_signals(handle: Handle, flags: Flags, level: Level) {
         }
     }
     service::stopping();
-    if is_shutting_down().await { handle.stop().await } else { handle.stop_announced().await }
+    if is_shutting_down().await { handle.shut_down().await } else { handle.stop_announced().await }
 }
 
 /// Whether systemd is stopping the machine, and the tasks with it.
 async fn is_shutting_down() -> bool {
     const SHUTDOWN_OUTPUT: &[u8] = b"stopping";
-    let state =
-        tokio::process::Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
-    let state = tokio::time::timeout(std::time::Duration::from_secs(2), state).await;
+    let state = tokio::process::Command::new("systemctl")
+        .arg("is-system-running")
+        .env_remove("NOTIFY_SOCKET")
+        .kill_on_drop(true)
+        .output();
+    // systemd is at its busiest when a shutdown begins.
+    let state = tokio::time::timeout(Duration::from_secs(15), state).await;
     matches!(state, Ok(Ok(output)) if output.stdout.starts_with(SHUTDOWN_OUTPUT))
 }
 

@@ -25,8 +25,8 @@ pub(crate) enum Token {
     PumpControl,
     /// The pump has ended.
     PumpExit,
-    /// SIGCHLD is pending.
-    Child,
+    /// SIGCHLD or SIGTERM is pending.
+    Signal,
 }
 
 const KIND_SHIFT: u32 = 56;
@@ -42,7 +42,7 @@ impl Token {
             Token::InsideExit(serial) => (7, serial),
             Token::PumpControl => (4, 0),
             Token::PumpExit => (5, 0),
-            Token::Child => (8, 0),
+            Token::Signal => (8, 0),
         };
         (kind << KIND_SHIFT) | serial
     }
@@ -58,7 +58,7 @@ impl Token {
             5 => Token::PumpExit,
             6 => Token::InsideStatus(serial),
             7 => Token::InsideExit(serial),
-            8 => Token::Child,
+            8 => Token::Signal,
             _ => return None,
         })
     }

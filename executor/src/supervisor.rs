@@ -13,7 +13,9 @@ use proffer_launcher::seqpacket::{self, Receiver};
 use proffer_launcher::{self as launcher, Template, proc};
 use proffer_wire::supervisor::v1::to_agent::Message;
 use proffer_wire::supervisor::v1::to_supervisor::Message as Order;
-use proffer_wire::supervisor::v1::{Draining, Hello, Refused, ToAgent, ToSupervisor, Welcome};
+use proffer_wire::supervisor::v1::{
+    Draining, Hello, KillCause, KillSent, Refused, ToAgent, ToSupervisor, Welcome,
+};
 use prost::Message as _;
 
 use crate::config::{Config, Isolation};
@@ -21,7 +23,7 @@ use crate::connection::{Connection, Received};
 use crate::daemon::Error;
 use crate::groups::Group;
 use crate::inside::Inside;
-use crate::launch::Launch;
+use crate::launch::{Launch, State};
 use crate::logs::Logs;
 use crate::poller::{Poller, Token};
 use crate::pump_protocol::Which;
@@ -40,8 +42,8 @@ pub struct Supervisor {
     build: String,
     pub(crate) poller: Poller,
     listener: OwnedFd,
-    /// Only for traced threads. Exits are reported by pidfds.
-    child_signals: SignalFd,
+    /// SIGTERM, and SIGCHLD for traced threads. Exits are reported by pidfds.
+    signals: SignalFd,
     receiver: Receiver,
     /// By the number in their epoll tokens. At most one has been welcomed: the current agent's.
     pub(crate) connections: BTreeMap<u64, Connection>,
@@ -68,6 +70,8 @@ pub struct Supervisor {
     pub(crate) null_in: OwnedFd,
     pub(crate) null_out: OwnedFd,
     pub(crate) draining: bool,
+    /// SIGTERM has arrived.
+    terminating: bool,
 }
 
 impl Supervisor {
@@ -90,12 +94,13 @@ impl Supervisor {
         let own = Path::new("/proc/self/exe");
         let build = launcher::build_id(own).map_err(Error::file("read", own))?;
         let records = Records::create(&config.runtime_dir, config.isolation)?;
+        // The pump inherits the mask, and so still writes what tasks print while they stop.
+        let signals = signals().map_err(Error::system("signalfd"))?;
         let mut logs = Logs::new();
         logs.start_pump(&poller).map_err(Error::system("start the log pump"))?;
         let listener = seqpacket::listen(&config.socket).map_err(Error::file("listen on", &config.socket))?;
         poller.add(&listener, Token::Listener).map_err(Error::system("epoll_ctl"))?;
-        let child_signals = child_signals().map_err(Error::system("signalfd"))?;
-        poller.add(&child_signals, Token::Child).map_err(Error::system("epoll_ctl"))?;
+        poller.add(&signals, Token::Signal).map_err(Error::system("epoll_ctl"))?;
         one_thread()?;
         records
             .write_identity(config, pid, start_ticks)
@@ -107,7 +112,7 @@ impl Supervisor {
             build,
             poller,
             listener,
-            child_signals,
+            signals,
             receiver: Receiver::default(),
             connections: BTreeMap::new(),
             current: None,
@@ -127,12 +132,13 @@ impl Supervisor {
             null_in,
             null_out,
             draining: false,
+            terminating: false,
         })
     }
 
-    /// Runs until a shutdown was ordered, no launches are left, and a pump has taken over all output.
+    /// Runs until it is told to exit, no launches are left, and a pump has taken over all output.
     pub fn run(&mut self) {
-        while !(self.draining && self.launches.is_empty() && !self.logs.owes()) {
+        while !self.is_done() {
             let tokens = match self.poller.wait(self.next_deadline()) {
                 Ok(tokens) => tokens,
                 Err(error) => {
@@ -141,6 +147,10 @@ impl Supervisor {
                     break;
                 }
             };
+            // First, because a task may have exited of a SIGTERM that was sent to all processes.
+            if tokens.contains(&Token::Signal) {
+                self.on_signals();
+            }
             for token in tokens {
                 self.on_ready(token);
             }
@@ -150,7 +160,37 @@ impl Supervisor {
             let _ = connection.flush();
         }
         let _ = std::fs::remove_file(&self.config.socket);
-        self.records.remove_identity();
+        // Otherwise the next agent has yet to find the journal.
+        if self.launches.is_empty() {
+            self.records.remove_identity();
+        }
+    }
+
+    fn is_done(&self) -> bool {
+        // After SIGTERM no agent may be left to forget the launches.
+        let is_over =
+            |state: &State| self.terminating && matches!(state, State::Ended { logs_until: None, .. });
+        self.draining && self.launches.values().all(|launch| is_over(&launch.state)) && !self.logs.owes()
+    }
+
+    fn on_signals(&mut self) {
+        while let Ok(Some(signal)) = self.signals.read_signal() {
+            if signal.ssi_signo == Signal::SIGTERM as u32 {
+                self.terminate();
+            }
+        }
+        self.release_tracees();
+    }
+
+    /// Stops all containers within their grace periods. The kernel would kill them if this process exited.
+    fn terminate(&mut self) {
+        (self.draining, self.terminating) = (true, true);
+        self.drop_gathering(self.current);
+        let running = self.launches.values().filter(|launch| launch.kill.sent == KillSent::None);
+        let graces = running.filter_map(|launch| Some((launch.id, launch.kept.as_ref()?.kill_grace_ms)));
+        for (id, grace_ms) in graces.collect::<Vec<_>>() {
+            self.kill(id, grace_ms, KillCause::Shutdown, "its supervisor received SIGTERM, as at a shutdown");
+        }
     }
 
     /// Removes the files of a supervisor that failed before its agent knew of it.
@@ -167,10 +207,7 @@ impl Supervisor {
             Token::Exit(serial) => self.on_init_exit(serial),
             Token::InsideStatus(serial) => self.on_inside_status(serial),
             Token::InsideExit(serial) => self.on_inside_exit(serial),
-            Token::Child => {
-                let _ = self.child_signals.read_signal();
-                self.release_tracees();
-            }
+            Token::Signal => {}
             Token::PumpControl => {
                 let heard = self.logs.on_control(&mut self.receiver, &self.poller);
                 // The report of an end covers both streams, so all progress is taken in first.
@@ -197,8 +234,8 @@ impl Supervisor {
     }
 }
 
-fn child_signals() -> io::Result<SignalFd> {
-    let signals = SigSet::from(Signal::SIGCHLD);
+fn signals() -> io::Result<SignalFd> {
+    let signals = SigSet::from_iter([Signal::SIGCHLD, Signal::SIGTERM]);
     signals.thread_block()?;
     Ok(SignalFd::with_flags(&signals, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)?)
 }

@@ -360,6 +360,15 @@ impl Config {
 }
 
 impl Flags {
+    /// The configuration file, which may not exist.
+    pub(crate) fn config_file(&self) -> &Path {
+        self.config
+            .as_deref()
+            .filter(|path| !path.is_empty())
+            .unwrap_or_else(|| CONFIG_FILE.as_ref())
+            .as_ref()
+    }
+
     /// Every key with what flag or variable said.
     fn list(&self) -> proffer_support::settings::Flags<'_> {
         [

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use proffer_support::telemetry::service;
+use proffer_support::used_dirs::StateDir;
 use proffer_types::{MasterId, Sight, level, limits};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
@@ -53,6 +54,12 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
         keys_dir: config.keys_dir.clone(),
         names: config.names(),
     })?;
+    let state_dir = StateDir::of_master(flags.config_file(), &config.data_dir, config.id);
+    // A master that joins gets its keys before its data, and may take the place of an earlier one.
+    if !config.join && security.current().tls.is_some() {
+        state_dir.check_with_keys(&config.keys_dir)?;
+    }
+    state_dir.check((!config.join).then(|| config.services_dir.join(security::services::MASTERS_FILE)))?;
     security.read_site(config.browser_cert.as_ref()).context("browser-cert, browser-key")?;
     let settings = MasterSettings {
         id: config.id,
@@ -79,6 +86,7 @@ pub fn run(flags: Flags, config: &Config) -> anyhow::Result<()> {
     prepare(&config.data_dir)?;
     let raft = proffer_raft::Raft::open(options, handle.raft_events())?;
     // Now the directory is surely this master's.
+    state_dir.record();
     let audit = Audit::open(&config.data_dir)
         .with_context(|| format!("the audit log in {} cannot be used", config.data_dir.display()))?;
     driver.audit_to(audit.clone());

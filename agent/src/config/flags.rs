@@ -191,9 +191,22 @@ pub struct Flags {
     /// directory, and exit. The agent must be stopped. At its next start it reports the tasks as failed
     #[arg(long)]
     pub clean_up: bool,
+    /// Stop all tasks as when the machine shuts down, each with its stop signal and grace period, and exit. The agent must
+    /// be stopped
+    #[arg(long, conflicts_with = "clean_up")]
+    pub shut_down: bool,
 }
 
 impl Flags {
+    /// The configuration file, which may not exist.
+    pub(crate) fn config_file(&self) -> &std::path::Path {
+        self.config
+            .as_deref()
+            .filter(|path| !path.is_empty())
+            .unwrap_or_else(|| super::CONFIG_FILE.as_ref())
+            .as_ref()
+    }
+
     /// Every key with what flag or variable said.
     pub(super) fn list(&self) -> proffer_support::settings::Flags<'_> {
         [

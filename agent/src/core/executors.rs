@@ -235,7 +235,8 @@ impl Core {
             }
         }
         let before = task.updates.state();
-        if state.is_terminal() && before == Some(state) {
+        let is_rewritten = task.phase == Phase::Ended && task.is_stopped_by_shutdown();
+        if state.is_terminal() && (before == Some(state) || is_rewritten) {
             // Written down by an earlier life of the agent, which did not come to count it.
             task.heard = seq;
             self.effects.push(Effect::Checkpoint(Record::Heard { launch, seq }));
@@ -507,7 +508,10 @@ fn is_start_failure(reason: Reason) -> bool {
 fn verdict_on_tasks(executor: &Status) -> (TaskState, Reason) {
     match (executor.state, executor.reason) {
         (state @ (TaskState::Dropped | TaskState::Killed), reason) => (state, reason),
-        (_, reason) if is_start_failure(reason) || reason == Reason::ExecutorMisbehaved => {
+        (_, reason)
+            if is_start_failure(reason)
+                || matches!(reason, Reason::ExecutorMisbehaved | Reason::HostRebooted) =>
+        {
             (TaskState::Failed, reason)
         }
         _ => (TaskState::Failed, Reason::ExecutorEnded),

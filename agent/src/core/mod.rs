@@ -25,6 +25,7 @@ mod needs;
 mod offer;
 mod revocable;
 mod session;
+mod shutdown;
 mod task;
 mod updates;
 mod volumes;
@@ -160,6 +161,7 @@ pub struct Core {
     volumes: Volumes,
     devices: devices::Devices,
     lending: revocable::Lending,
+    shutdown: Option<shutdown::Shutdown>,
     /// How long an executor may be without a stream (milliseconds).
     registration_ms: u64,
     /// The greatest order number that counts as seen.
@@ -212,6 +214,7 @@ impl Core {
             volumes: Volumes::default(),
             devices: devices::Devices::default(),
             lending: revocable::Lending::default(),
+            shutdown: None,
             registration_ms: config.registration_ms,
             last_seq: 0,
             staged: Vec::new(),
@@ -247,6 +250,7 @@ impl Core {
     /// arrived in the same batch never starts. `assign` is the containerizer's
     /// [`assign`](proffer_containerizer::Containerizer::assign).
     pub fn take_effects(&mut self, assign: &mut dyn FnMut(FrameworkId) -> InstanceId) -> Vec<Effect> {
+        self.tend_shutdown();
         while !self.staged.is_empty() {
             for launch in std::mem::take(&mut self.staged) {
                 self.release(launch, assign);
@@ -270,7 +274,9 @@ impl Core {
     /// The next `now_ms` at which [`Core::on_time`] has something to do.
     pub fn deadline_ms(&self) -> Option<u64> {
         let rest = Some(self.rests_until_ms).filter(|until| *until > self.now_ms);
-        self.session.deadline_ms().into_iter().chain(self.executors_deadline_ms()).chain(rest).min()
+        let all =
+            [self.session.deadline_ms(), self.executors_deadline_ms(), self.shutdown_deadline_ms(), rest];
+        all.into_iter().flatten().min()
     }
 
     /// Whether the agent should connect to a master.
@@ -391,6 +397,9 @@ impl Core {
                 }
             }
         }
+        if self.awaits_traffic(launch, kill) {
+            return;
+        }
         if let Some(executor) = executor {
             return self.tell_to_kill(executor, launch, kill.grace_ms);
         }
@@ -449,7 +458,9 @@ impl Core {
             self.evict_if_disabled();
         }
         if let Event::Health { problem } = event {
-            self.problem = problem;
+            if !self.is_shutting_down() {
+                self.problem = problem;
+            }
             return self.renew_offer();
         }
         let Some(launch) = event.launch() else { return };
@@ -627,6 +638,7 @@ impl Core {
         {
             status.set_evicted(cause.message());
         }
+        task.blame_shutdown(&mut status);
         let ends = status.state.is_terminal();
         if ends {
             task.phase = Phase::Ended;

@@ -55,6 +55,8 @@ enum Step {
     Crash(u8),
     Listing,
     Refused,
+    /// The machine begins to shut down.
+    Shutdown,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -193,6 +195,8 @@ impl World {
     }
 
     fn effect(&mut self, core: &mut Core, effect: Effect) {
+        let starts = matches!(effect, Effect::Launch { .. } | Effect::LaunchGroup { .. });
+        assert!(!(starts && core.is_shutting_down()), "{effect:?} during a shutdown");
         match effect {
             Effect::PersistIdentity(identity) => {
                 assert!(self.identity.as_ref().is_none_or(|old| old.epoch <= identity.epoch));
@@ -426,7 +430,9 @@ impl World {
             Step::Launch => {
                 self.next_seq += 1;
                 self.next_launch += 1;
-                let order = order(self.next_seq, self.next_launch);
+                let mut order = order(self.next_seq, self.next_launch);
+                std::sync::Arc::make_mut(&mut order.spec).traffic.shutdown_delay_ms =
+                    self.next_launch % 3 * 6_000;
                 self.send(core, AgentOrder::Launch(Box::new(order)));
             }
             Step::Needy => {
@@ -530,6 +536,7 @@ impl World {
                 self.term += u64::from(new_leader);
                 self.connect(core);
             }
+            Step::Shutdown => core.on_shutdown(),
             Step::Crash(after) => self.crash_after = Some(after),
             Step::Listing => core.on_orders(epoch(self.term), vec![AgentOrder::SendListing]),
             Step::Refused => {
@@ -650,10 +657,18 @@ fn run_in(mut world: World, steps: Vec<Step>) {
 /// Lets all launches end and confirms all statuses: then the agent must hold nothing.
 fn finish(world: &mut World, core: &mut Core) {
     world.crash_after = None;
+    if core.is_shutting_down() {
+        // The time for traffic, and the longest grace period.
+        for ms in [0, 10_000, 9_000] {
+            world.step(core, Step::Time(ms));
+            assert!(world.perform(core));
+        }
+        assert!(core.held().all(|held| held.phase == Phase::Ended), "{:?} are left", world.containers);
+    }
     for _ in 0..400 {
         assert!(world.perform(core));
         // The agent pauses between sessions that it opens because its offer has changed.
-        if world.broken.is_some() && core.session_epoch().is_none() {
+        if (world.broken.is_some() || core.is_shutting_down()) && core.session_epoch().is_none() {
             world.step(core, Step::Time(500));
         }
         world.connect(core);
@@ -693,6 +708,15 @@ proptest! {
     #[test]
     fn no_history_runs_a_launch_twice_or_contradicts_itself(steps in prop::collection::vec(step(), 1..120)) {
         run(steps);
+    }
+
+    /// A shutdown starts nothing, and ends every launch without a master's help.
+    #[test]
+    fn a_shutdown_stops_every_launch(
+        before in prop::collection::vec(step(), 1..80),
+        during in prop::collection::vec(step(), 0..30),
+    ) {
+        run_of_executors([before, vec![Step::Shutdown], during, vec![Step::Shutdown]].concat());
     }
 
     /// The same with inputs that are mostly about executors.

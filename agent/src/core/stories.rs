@@ -26,6 +26,8 @@ mod needs;
 mod offers;
 #[path = "revocable_stories.rs"]
 mod revocable;
+#[path = "shutdown_stories.rs"]
+mod shutdown;
 #[path = "volume_stories.rs"]
 mod volumes;
 

@@ -207,7 +207,9 @@ impl Task {
                 let why = self.updates.newest().map_or("", |newest| newest.message.as_str());
                 format!("killed because it violated the protocol: {why}")
             }
-            Reason::Unhealthy | Reason::MaxCompletion | Reason::GroupEnded => end.kill_message.clone(),
+            Reason::Unhealthy | Reason::MaxCompletion | Reason::GroupEnded | Reason::HostRebooted => {
+                end.kill_message.clone()
+            }
             _ => String::new(),
         };
         if end.oom_kills > 0 && reason != Reason::OutOfMemory {
@@ -232,6 +234,7 @@ impl Task {
             KillCause::Health => return (TaskState::Failed, Reason::Unhealthy, Source::Agent),
             KillCause::MaxCompletion => return (TaskState::Failed, Reason::MaxCompletion, Source::Agent),
             KillCause::Group => return (TaskState::Killed, Reason::GroupEnded, Source::Agent),
+            KillCause::Shutdown => return (TaskState::Failed, Reason::HostRebooted, Source::Agent),
             KillCause::None | KillCause::Order => {}
         }
         if let Some(kill) = self.kill.filter(|_| end.kill_sent > KillSent::None) {

@@ -12,6 +12,8 @@
 )]
 mod net;
 
+#[path = "machines/boots.rs"]
+mod boots;
 #[path = "machines/manual.rs"]
 mod manual;
 #[path = "machines/operator.rs"]

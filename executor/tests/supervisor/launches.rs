@@ -608,3 +608,27 @@ fn a_user_namespace_serves_the_next_task_unless_it_may_hold_keys() {
         assert_ne!(namespace(4, &[]), first);
     }
 }
+
+#[test]
+fn sigterm_gives_tasks_their_grace_periods() {
+    for mode in modes() {
+        let node = Node::start(mode);
+        let agent = node.connect();
+        for (id, action, kill_grace_ms) in [(1, "sleep 0.3; echo flushed; exit 0", 600_000), (2, "", 100)] {
+            let script = format!("trap '{action}' TERM; echo up; while :; do sleep 0.05; done");
+            node.launch(&agent, Launch { kill_grace_ms, ..node.request(id, &script) });
+            agent.launched(id);
+            wait_for("the script", || node.log(id, "stdout.0").contains("up").then_some(()));
+        }
+        signal(node.pump(), Signal::SIGTERM);
+        signal(node.pid, Signal::SIGTERM);
+        let mut ends = [(); 2].map(|()| match agent.recv() {
+            Told::Exited(end) => (end.launch_id, end.wait_status, end.kill_cause()),
+            other => panic!("{other:?}"),
+        });
+        ends.sort();
+        assert_eq!(ends, [(1, 0, KillCause::Shutdown), (2, libc::SIGKILL, KillCause::Shutdown)]);
+        wait_for("its exit", || (!node.alive()).then_some(()));
+        assert_eq!((node.log(1, "stdout.0").as_str(), node.recorded().len()), ("up\nflushed\n", 2));
+    }
+}

@@ -157,6 +157,7 @@ impl Keeper {
         let dir = &settings.keys_dir;
         let _file = self.lock_file();
         let Some(mut keyring) = Keyring::open(dir)? else { return Ok(own.cloned()) };
+        known.cluster.map_or(Ok(()), |cluster| keyring.check_cluster(cluster))?;
         let authorities = known.access.authorities();
         if keyring.has_lost(authorities) {
             // With them it could not join.
@@ -238,10 +239,10 @@ impl Keeper {
         let settings = self.security.settings();
         // Keys of an attempt that did not reach the log are as good as new ones.
         let keyring = match Keyring::open(&settings.keys_dir)? {
-            Some(keyring) if keyring.cluster == cluster => keyring,
+            Some(keyring) => keyring.check_cluster(cluster).map(|()| keyring)?,
             // Another master has begun this.
-            _ if !access.authorities().is_empty() => return Err(Refusal::HasKeys),
-            _ => {
+            None if !access.authorities().is_empty() => return Err(Refusal::HasKeys),
+            None => {
                 let keyring = first_keys(cluster, settings.master)?;
                 keyring.save(&settings.keys_dir)?;
                 keyring

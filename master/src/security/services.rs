@@ -21,7 +21,7 @@ use crate::driver::Handle;
 
 const TOKEN_FILE: &str = "token";
 /// In the format of systemd's `EnvironmentFile=`.
-const MASTERS_FILE: &str = "masters.env";
+pub(crate) const MASTERS_FILE: &str = "masters.env";
 /// The name by which the daemon subscribes.
 const FRAMEWORK: &str = "marathon";
 /// The directory may be created, and the leader may change, without a change of access.

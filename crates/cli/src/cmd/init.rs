@@ -9,6 +9,7 @@ use proffer_client::orders::SetSettingRequest;
 use proffer_client::settings::ClusterSetting;
 use proffer_client::{AdminClient, credentials};
 use proffer_identity::keyring::Keyring;
+use proffer_support::used_dirs::StateDir;
 use proffer_types::MasterId;
 use proffer_types::access::{NodeKind, Protection, SERVICES_ACCOUNT};
 use proffer_types::level;
@@ -21,7 +22,7 @@ use super::auth::tokens::{self, Made};
 use crate::args::access::InitArgs;
 use crate::fail::Failure;
 use crate::node::service::Service;
-use crate::node::settings::{File, Master};
+use crate::node::settings::{DATA_DIR, File, Master, keys_beside};
 use crate::node::{self, address, http, root};
 use crate::render::{Out, tell};
 
@@ -35,7 +36,13 @@ const ADMIN_TTL: Duration = Duration::from_secs(60 * 60);
 pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "init")?;
     let path = args.places.config_dir.join("master.toml");
-    if File::read(&path)?.is_none() {
+    if let Some(master) = Master::read(&args.places.config_dir)? {
+        let state_dir = StateDir::of_master(&path, &master.data_dir, master.id);
+        check_keys(&state_dir, &master.keys_dir)?;
+        state_dir.check([]).map_err(node::missing_data)?;
+    } else {
+        let data_dir = args.places.data_dir.as_deref().unwrap_or_else(|| Path::new(DATA_DIR));
+        check_keys(&StateDir::of_master(&path, data_dir, 1), &keys_beside(data_dir))?;
         write(&args, &path)?;
     }
     let master = Master::read(&args.places.config_dir)?.expect("it was read or written just now");
@@ -66,6 +73,13 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     tokens::grant(&admin, ADMIN, &grant).await?;
     let own = tokens::account_token(&admin, pin, ADMIN, Some(ADMIN_TTL), &[]).await?;
     print(&master.advertise, &access, [&masters, &agents, &own], out)
+}
+
+fn check_keys(state_dir: &StateDir<'_>, keys_dir: &Path) -> Result<(), Failure> {
+    match Keyring::open(keys_dir).map_err(root::unusable)? {
+        Some(_) => state_dir.check_with_keys(keys_dir).map_err(node::missing_data),
+        None => Ok(()),
+    }
 }
 
 /// Gives a new cluster the first pool to which this machine has no route of its own.

@@ -14,6 +14,7 @@ use proffer_identity::keyring::Keyring;
 use proffer_identity::seal::{self, ClusterKey};
 use proffer_identity::token::{Kind, Token, TokenError};
 use proffer_identity::{Trust, Why};
+use proffer_support::used_dirs::StateDir;
 use proffer_types::access::Authority;
 use proffer_types::{ErrorReason, MasterId};
 use tokio::task::JoinSet;
@@ -44,6 +45,10 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     let token = Token::parse_as(Kind::Join, &text).map_err(|error| mistyped(&error))?;
     let mut before = Before::read(&args)?;
     check_exposure(&args)?;
+    let agent_settings = Daemon::Agent.settings(&args.places);
+    if agent_settings.exists() {
+        StateDir::of_agent(&agent_settings, &before.work_dir).check([]).map_err(node::missing_data)?;
+    }
     let reached = reach(&args.addresses.0, Trust::pin(token.pin()).at_any_date());
     let glimpse =
         with_progress(out, &format!("connecting to {}", args.addresses.0.join(", ")), reached).await?;

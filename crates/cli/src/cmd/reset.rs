@@ -6,6 +6,8 @@ mod membership;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use proffer_identity::keyring::services_dir_of;
+
 use crate::args::access::Places;
 use crate::args::reset::{Daemon, ResetArgs};
 use crate::fail::{Code, Failure};
@@ -134,8 +136,13 @@ impl LocalMaster {
     /// Returns what it has kept.
     pub(super) async fn reset(&self, places: &Places) -> Result<Vec<PathBuf>, Failure> {
         stop::stop(Daemon::Master, places, &self.data_dir).await?;
-        if let Some(master) = &self.settings {
-            node::services::reset(master).await?;
+        match &self.settings {
+            Some(master) => node::services::reset(&master.services_dir).await?,
+            None => node::services::reset(&services_dir_of(&self.data_dir)).await?,
+        }
+        if uses_unit(Daemon::Master, places) {
+            // The unit overrides the setting.
+            node::services::reset(&services_dir_of(Path::new(DATA_DIR))).await?;
         }
         let paths = files::of_master(&self.data_dir, &self.keys_dir);
         files::refuse_mounts(&paths)?;

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use proffer_client::admin;
+use proffer_support::used_dirs::Missing;
 use proffer_types::ErrorReason;
 
 use crate::args::access::Places;
@@ -53,6 +54,11 @@ pub(crate) fn is_revoked(error: &admin::Error) -> bool {
 /// `cannot OPERATION PATH: WHY`
 pub(crate) fn failed(operation: &str, path: &Path, why: &dyn Display) -> Failure {
     Failure::new(Code::Failed, format!("cannot {operation} {}: {why}", path.display()))
+}
+
+/// A daemon's directory is empty, although it was not.
+pub(crate) fn missing_data(Missing { cause, remedy }: Missing) -> Failure {
+    Failure::new(Code::Conflict, cause).next(remedy)
 }
 
 /// Refuses what only root can do. Whoever names other directories knows whose they are.

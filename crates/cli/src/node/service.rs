@@ -47,6 +47,8 @@ impl Service {
     pub(crate) fn start(kind: &'static str, places: &Places, runs: bool) -> Result<Self, Failure> {
         let deadline = Instant::now() + PATIENCE;
         if is_systemd(places) {
+            // The units' dependencies on mounts are generated from the settings. The next boot does that too.
+            let _ = Command::new("systemctl").arg("daemon-reload").stdin(Stdio::null()).output();
             systemctl(&["enable", "--now"], kind)?;
             return Ok(Self { kind, log: None, child: None, deadline, progress: None });
         }

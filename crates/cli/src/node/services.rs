@@ -6,6 +6,7 @@
 use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
+use std::path::Path;
 
 use super::service::{command, is_systemd, spawn};
 use super::settings::Master;
@@ -60,9 +61,9 @@ fn start_process(master: &Master, places: &Places) -> Result<(), Failure> {
 }
 
 /// Stops it, and deletes its token. The master must be stopped, or it would write the token again.
-pub(crate) async fn reset(master: &Master) -> Result<(), Failure> {
-    stop::stop_process("proffer-services", &master.services_dir).await?;
-    for path in FILES.map(|name| master.services_dir.join(name)) {
+pub(crate) async fn reset(dir: &Path) -> Result<(), Failure> {
+    stop::stop_process("proffer-services", dir).await?;
+    for path in FILES.map(|name| dir.join(name)) {
         match fs::remove_file(&path) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &path, &error)),
             _ => {}

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use proffer_identity::keyring::services_dir_of;
+use proffer_support::used_dirs;
 use toml::{Table, Value};
 
 use super::failed;
@@ -45,8 +46,11 @@ impl File {
         let dir = path.parent().expect("a file is in a directory");
         fs::create_dir_all(dir).map_err(|error| failed("create", dir, &error))?;
         let daemon = path.file_stem().unwrap_or_default().to_string_lossy();
-        let mut text =
-            format!("# Written by `proffer {verb}`. `man proffer-{daemon}` explains all settings.\n");
+        // The version tells the daemon that `used_dirs` has a record of every earlier start.
+        let version = env!("CARGO_PKG_VERSION");
+        let mut text = format!(
+            "# Written by `proffer {verb}` {version}. `man proffer-{daemon}` explains all settings.\n"
+        );
         for (key, value) in settings {
             text.push_str(&format!("{key} = {value}\n"));
         }
@@ -55,7 +59,12 @@ impl File {
             .and_then(|()| new.as_file().set_permissions(fs::Permissions::from_mode(0o644)))
             .and_then(|()| new.as_file().sync_all())
             .map_err(|error| failed("write", path, &error))?;
-        new.persist_noclobber(path).map(drop).map_err(|error| failed("write", path, &error.error))
+        new.persist_noclobber(path).map_err(|error| failed("write", path, &error.error))?;
+        Self::forget_dirs(path)
+    }
+
+    fn forget_dirs(path: &Path) -> Result<(), Failure> {
+        used_dirs::forget(path).map_err(|error| failed("clear the used directories of", path, &error))
     }
 
     /// Where `reset` keeps the settings file `path`.
@@ -65,6 +74,7 @@ impl File {
 
     /// Renames a settings file, so that its daemon does not start. Returns the new name; `None` if there is no such file.
     pub(crate) fn retire(path: &Path) -> Result<Option<PathBuf>, Failure> {
+        Self::forget_dirs(path)?;
         let to = Self::retired(path);
         match fs::rename(path, &to) {
             Ok(()) => Ok(Some(to)),

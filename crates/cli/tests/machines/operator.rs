@@ -20,6 +20,7 @@ echo proffer-services:x:61998:61998::/:/bin/false >>/etc/passwd
 echo proffer-services:x:61998: >>/etc/group
 install -d /etc/proffer /var/lib/proffer/agent /run/proffer /run/systemd/system /var/lib/home /var/lib/shims
 install -d -m 700 -o proffer -g proffer /var/lib/proffer/master /var/lib/proffer/master-keys
+install -m 644 -o proffer -g proffer /dev/null /etc/proffer/master.used
 install -d -m 2750 -o proffer -g proffer-services /var/lib/proffer/master-services";
 
 pub(crate) struct Operator<'a> {

@@ -19,12 +19,12 @@ fn masters(master: &Machine) -> Vec<u64> {
 }
 
 #[track_caller]
-fn refuses(machine: &Machine, line: &str, code: i32, advice: &str) {
+pub(super) fn refuses(machine: &Machine, line: &str, code: i32, advice: &str) {
     let (found, message) = machine.bad(line);
     assert!(found == code && message.contains(advice), "{line}: {found}: {message}\n{}", machine.logs());
 }
 
-fn until(machine: &Machine, condition: &str) {
+pub(super) fn until(machine: &Machine, condition: &str) {
     machine.good(&format!("timeout 60 sh -c 'until {condition}; do sleep 0.1; done'"));
 }
 

@@ -47,6 +47,16 @@ stop() {
     rm -f "/run/$1.pid"
 }
 
+case $verb in
+    is-system-running) if [ -e /run/stopping ]; then echo stopping; else echo running; fi ;;
+    poweroff)
+        touch /run/stopping
+        stop proffer-agent
+        proffer-agent --shut-down >>/var/log/proffer/agent.log 2>&1
+        stop proffer-master
+        ;;
+esac
+
 for unit in $units; do
     case $verb in
         start) start "$unit" ;;

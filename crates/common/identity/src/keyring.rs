@@ -114,6 +114,12 @@ pub enum Error {
     Broken { path: PathBuf, why: String },
     #[error("cannot decrypt the key of CA {number}: {why}")]
     Sealed { number: u32, why: String },
+    #[error(
+        "the keys belong to cluster {keys}, but the data directory to cluster {data}, so the keys are left as they are: mount \
+         the right disk and restart the master. If the keys of this data are lost, run `proffer admin recover \
+         --recovery-key-file FILE`"
+    )]
+    OtherCluster { keys: ClusterId, data: ClusterId },
     #[error("the keyring has no CA")]
     Empty,
     #[error(transparent)]
@@ -239,6 +245,14 @@ impl Keyring {
     pub fn was_copied(&self, dir: &Path) -> bool {
         let copied = fs::read_to_string(dir.join(COPIED)).ok();
         copied.and_then(|number| number.trim().parse().ok()) == Some(self.cluster_key.number())
+    }
+
+    /// Checks that the log of the cluster `data` may change these keys.
+    ///
+    /// # Errors
+    /// They are another cluster's, and may be the only copy.
+    pub fn check_cluster(&self, data: ClusterId) -> Result<(), Error> {
+        if self.cluster == data { Ok(()) } else { Err(Error::OtherCluster { keys: self.cluster, data }) }
     }
 
     /// Whether another master has won a race to begin: the log has another first authority than these keys, which were

@@ -3,3 +3,4 @@
 pub mod http;
 pub mod settings;
 pub mod telemetry;
+pub mod used_dirs;

@@ -148,6 +148,8 @@ pub enum KillCause {
     MaxCompletion,
     /// Another container of its group ended otherwise than by exit code 0, or was not started.
     Group,
+    /// Its supervisor received SIGTERM, as it does when the machine shuts down.
+    Shutdown,
 }
 
 /// The strongest signal that was sent to a container because of a kill.

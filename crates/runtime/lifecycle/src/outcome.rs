@@ -109,6 +109,7 @@ impl Launch {
             _ if self.group_failed || failure.kill_cause == KillCause::Group => {
                 (Reason::GroupNotStarted, None)
             }
+            _ if failure.kill_cause == KillCause::Shutdown => (Reason::HostRebooted, None),
             _ if killed => (Reason::KilledDuringLaunch, None),
             Some(code) => (Reason::ExecFailed, Some(code)),
             // Its own limits would stop it on every node.

@@ -14,11 +14,12 @@ use crate::workspace;
 const TOOL_LIMIT: Duration = Duration::from_secs(300);
 const EXAMPLES: &str = "share/doc/proffer/examples";
 /// Where files and directories of the repository go below `/usr`.
-const FILES: [(&str, &str); 14] = [
+const FILES: [(&str, &str); 15] = [
     ("deploy/proffer-master.service", "lib/systemd/system"),
     ("deploy/proffer-agent.service", "lib/systemd/system"),
     ("deploy/proffer-tasks.service", "lib/systemd/system"),
     ("deploy/proffer-services.service", "lib/systemd/system"),
+    ("deploy/proffer-mounts", "lib/systemd/system-generators"),
     ("deploy/master.toml", EXAMPLES),
     ("deploy/agent.toml", EXAMPLES),
     ("deploy/cloud-init.yaml", EXAMPLES),

@@ -19,7 +19,7 @@ use crate::vm::{self, Image};
 use crate::workspace;
 
 /// What `trial.sh` does, by its numbers.
-const STEPS: [&str; 13] = [
+const STEPS: [&str; 16] = [
     "install: nothing starts",
     "verify the units",
     "start a master and an agent",
@@ -33,6 +33,9 @@ const STEPS: [&str; 13] = [
     "remove: no process is left",
     "purge: only volumes are left",
     "the tarball runs a service",
+    "the daemons wait for their disk, and refuse to start without it",
+    "tasks get their stop signal although the agent is down",
+    "a reboot stops tasks before the master, the disk and the network",
 ];
 /// What the package depends on, and what the steps call.
 const PACKAGES: &str =

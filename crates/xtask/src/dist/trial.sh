@@ -218,6 +218,83 @@ tarball() {
     timeout 300 proffer service add web.json --wait || die "a service"
 }
 
+refused() { journalctl --unit="$1" | grep -q 'mount its disk'; }
+
+disks() {
+    proffer reset --force --yes || die "reset"
+    mkdir -p /disk/master /disk/agent /srv/data/master /etc/systemd/system/proffer-master.service.d
+    chown proffer: /disk/master /srv/data/master
+    echo '/disk /srv/data none bind,nofail' >>/etc/fstab
+    echo 'data-dir = "/srv/data/master"' >/etc/proffer/master.toml
+    echo 'work-dir = "/srv/data/agent"' >/etc/proffer/agent.toml
+    printf '[Service]\nReadWritePaths=/srv/data/master\n' >/etc/systemd/system/proffer-master.service.d/data.conf
+    systemctl daemon-reload
+    systemctl start proffer-master proffer-agent || die "start"
+    [ -e /disk/master/identity ] && [ -e /disk/agent/identity ] || die "the disk was not mounted first"
+    grep -q /srv/data/master /etc/proffer/master.used || die "the master has not recorded its directory"
+
+    systemctl stop proffer-master proffer-agent
+    mount -t tmpfs tmpfs /srv/data && mkdir -m 777 /srv/data/master
+    systemctl start --no-block proffer-master proffer-agent
+    until_true 60 refused proffer-master
+    until_true 60 refused proffer-agent
+    [ -z "$(find /srv/data -type f)" ] || die "a daemon has started afresh"
+    until_true 60 umount /srv/data
+    until_true 60 run
+}
+
+wrote() { [ -n "$(find /disk/agent/sandboxes -name "$1")" ]; }
+
+# slow_task NAME: a task that SIGTERM would kill, and a service that needs longer to stop than the units' timeout.
+slow_task() {
+    for unit in agent tasks; do
+        mkdir -p /run/systemd/system/proffer-$unit.service.d
+        printf '[Service]\nTimeoutStopSec=20\n' >/run/systemd/system/proffer-$unit.service.d/short.conf
+    done
+    systemctl daemon-reload
+    proffer run --detach --name "$1" --cpus 0.2 --mem 16MiB --stop-signal USR2 -- \
+        sh -c "trap 'touch $1.signalled; exit 0' USR2; touch $1.up; sleep 86400 & wait" || die "a task"
+    cat >slow.json <<END
+{"id": "slow", "cpus": 0.2, "mem": 16, "taskKillGracePeriodSeconds": 300,
+ "cmd": "trap 'sleep 25; touch $1.flushed; exit 0' TERM; touch $1.serving; sleep 86400 & wait"}
+END
+    until_true 60 proffer service add --force slow.json
+    until_true 120 wrote "$1.up"
+    until_true 120 wrote "$1.serving"
+}
+
+was_stopped() {
+    wrote "$1.signalled" && wrote "$1.flushed" || die "the task did not get its signal and its time"
+    proffer task show "$1" | grep -q host_rebooted || die "the reason: $(proffer task show "$1")"
+}
+
+agent_down() {
+    slow_task alone
+    systemctl stop proffer-agent
+    systemctl kill --kill-whom=main proffer-tasks
+    until_true 200 is_inactive proffer-tasks
+    systemctl start proffer-agent || die "start"
+    until_true 60 run
+    was_stopped alone
+}
+
+# The witness stops after the network, and ends the trial.
+begin_reboot() {
+    slow_task last
+    systemd-run --unit=witness --remain-after-exit -p Wants=network.target -p Before=network.target \
+        -p 'ExecStop=/root/trial.sh witness' true || die "the witness"
+    systemctl reboot
+}
+
+rebooted() {
+    wrote last.signalled && wrote last.flushed || die "the task did not get its signal and its time"
+    journalctl --sync
+    journalctl --output=cat | sed -n '/Started witness/,$p' >shutdown
+    grep -q 'stopping all tasks' shutdown || die "the agent took the shutdown for a restart"
+    first=$(grep -E -m 1 'Stopped proffer-tasks|Stopping proffer-master|Unmounting srv-data|Stopped target network' shutdown)
+    echo "$first" | grep -q proffer-tasks || die "before the tasks: $first"
+}
+
 # step INDEX COMMAND…
 step() {
     index=$1
@@ -239,6 +316,11 @@ finish() {
     sleep 60
 }
 
+if [ "$1" = witness ]; then
+    step 15 rebooted
+    finish
+fi
+
 step 0 install /root/first.deb
 step 1 units
 step 2 start
@@ -252,4 +334,6 @@ step 9 services
 step 10 remove
 step 11 purge
 step 12 tarball
-finish
+step 13 disks
+step 14 agent_down
+(begin_reboot) || finish

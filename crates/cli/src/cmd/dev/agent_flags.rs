@@ -4,13 +4,14 @@ use crate::fail::{Code, Failure};
 use crate::render::text::clean;
 
 /// Flags that `dev` must control, each with what to do instead.
-const RESERVED: [(&str, &str); 6] = [
+const RESERVED: [(&str, &str); 7] = [
     ("--masters", "use `proffer dev --masters` and `--port`"),
     ("--listen", "use `proffer dev --port`"),
     ("--work-dir", "use `proffer dev --dir`"),
     ("--runtime-dir", "use `proffer dev --dir`"),
     ("--containerizer", "use `proffer dev --containerizer`"),
     ("--clean-up", "omit it: `proffer dev` cleans up when it stops"),
+    ("--shut-down", "omit it: `proffer dev` stops its tasks when it stops"),
 ];
 
 /// Arguments for the agents. The agent itself reports unknown flags and invalid values.

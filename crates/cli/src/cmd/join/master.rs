@@ -38,7 +38,7 @@ pub(super) fn lost_data(args: &JoinArgs, master: &Master) -> Failure {
         master.data_dir.display()
     );
     Failure::new(Code::Conflict, what).next(format!(
-        "if the data of master {id} is lost, run this again with --replace {id}. Otherwise restore the directory, or start \
+        "if the data of master {id} is lost, run this again with --replace {id}. Otherwise mount its disk, or start \
          afresh with `{}`",
         reset::command(Daemon::Master, &args.places, &master.data_dir)
     ))

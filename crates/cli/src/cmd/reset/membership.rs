@@ -46,7 +46,7 @@ pub(super) async fn check(
 
 async fn check_master(places: &Places, master: &LocalMaster, named: &[String]) -> Result<(), Failure> {
     if !has_state(&master.data_dir) {
-        return Ok(());
+        return check_keys(master, named).await;
     }
     let (id, mut addresses) = members(places, master);
     addresses.extend_from_slice(named);
@@ -67,6 +67,24 @@ async fn check_master(places: &Places, master: &LocalMaster, named: &[String]) -
         Err(error) if is_revoked(&error) => Ok(()),
         Err(error) => Err(unknown(&error)),
     }
+}
+
+/// The data may only be unmounted, and is useless without the keys. They may go if a running master has them too.
+async fn check_keys(master: &LocalMaster, named: &[String]) -> Result<(), Failure> {
+    let Ok(Some(keyring)) = Keyring::open(&master.keys_dir) else { return Ok(()) };
+    let peers = master.settings.iter().flat_map(|settings| &settings.peers);
+    let addresses: Vec<String> = peers.chain(named).cloned().collect();
+    if !addresses.is_empty() {
+        let admin = AdminClient::new(&addresses).with_deadline(TIMEOUT);
+        let response = admin.with_credentials(root::credentials(&keyring)?).masters().await;
+        if response.err().is_none_or(|error| is_revoked(&error)) {
+            return Ok(());
+        }
+    }
+    let (data, keys) = (master.data_dir.display(), master.keys_dir.display());
+    let what = format!("{data} has no data, and {keys} may have the last copy of the cluster key");
+    Err(Failure::new(Code::Conflict, what)
+        .next("mount the data disk, name a running master with --master, or pass --force to delete the key"))
 }
 
 /// The master's id and the addresses that it knows. Only its own binary reads the data directory.

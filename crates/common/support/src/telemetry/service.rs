@@ -22,6 +22,11 @@ pub fn stopping() {
     notify(&[NotifyState::Stopping]);
 }
 
+/// Stopping makes progress, and must not time out within the next minute.
+pub fn still_stopping() {
+    notify(&[NotifyState::ExtendTimeoutUsec(60_000_000)]);
+}
+
 /// How often [`alive`] is to be called so that the daemon is not killed; `None` if nobody watches.
 pub fn watchdog() -> Option<Duration> {
     // One call may come late.

@@ -94,8 +94,12 @@ fn set_property(unit: &str, property: &str) -> Result<(), String> {
 }
 
 fn systemctl(args: &[&str]) -> Result<String, String> {
-    let output =
-        Command::new("systemctl").args(args).output().map_err(|error| format!("systemctl: {error}"))?;
+    // From version 254, systemctl would report its own exit there.
+    let output = Command::new("systemctl")
+        .args(args)
+        .env_remove("NOTIFY_SOCKET")
+        .output()
+        .map_err(|error| format!("systemctl: {error}"))?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match output.status.success() {
         true => Ok(text(&output.stdout)),

@@ -91,6 +91,7 @@ fn kill_cause(cause: pb::KillCause, sent: KillSent) -> KillCause {
         pb::KillCause::Health => KillCause::Health,
         pb::KillCause::MaxCompletion => KillCause::MaxCompletion,
         pb::KillCause::Group => KillCause::Group,
+        pb::KillCause::Shutdown => KillCause::Shutdown,
     }
 }
 

@@ -38,6 +38,14 @@ pub struct ExtraDisk {
     pub bytes: Option<u64>,
 }
 
+impl ExtraDisk {
+    /// The directory of one of its volumes, if it has any.
+    pub fn any_volume(&self) -> Option<PathBuf> {
+        let entries = fs::read_dir(Disk::volumes_dir(&self.name, &self.dir)).ok()?;
+        entries.flatten().map(|entry| entry.path()).find(|dir| dir.join(DATA).is_dir())
+    }
+}
+
 /// Why something was not done to a volume.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
