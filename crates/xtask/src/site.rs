@@ -19,11 +19,11 @@ pub(crate) struct Args {
     /// Then fill the masters' histories, run this many thousand more short tasks, and check that no daemon grows.
     #[arg(long, default_value_t = 0)]
     churn: u32,
-    /// Run only the rounds of one kind, named as in the results: `partition`, `power_cut`, `drain` and so on.
+    /// Run only the rounds of these kinds, separated by commas: `partition`, `power_cut`, `shutdown`, `full_disk` and so on.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
     /// Add a PostgreSQL pair, and inject faults on its machines instead. Needs `psql`.
-    #[arg(long, conflicts_with_all = ["churn", "only"])]
+    #[arg(long, conflicts_with = "churn")]
     database: bool,
     /// The seed of the schedule.
     #[arg(long, default_value_t = 1)]

@@ -6,20 +6,22 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
-use super::{HOSTS, faults, workload};
+use super::{HOSTS, disks, faults, workload};
 use crate::operator::Operator;
 use crate::site::Site;
 
 const SHOW: &str = "proffer package show postgresql -o json";
 const IMAGE: &str = "127.0.0.1:5000/library/postgres:15";
 /// Each fault with the longest pause of writes that it may cause.
-const FAULTS: [(&str, u64); 6] = [
+const FAULTS: [(&str, u64); 8] = [
     ("power cut", 45_000),
     ("partition", 45_000),
     ("input loss", 45_000),
     ("output loss", 45_000),
     ("replication cut", 45_000),
     ("drain", 10_000),
+    ("shutdown", 20_000),
+    ("full disk", 45_000),
 ];
 /// A longer pause ends the fault.
 const PATIENCE_MS: u64 = 90_000;
@@ -108,11 +110,16 @@ fn round(site: &Site, operator: &Operator, storage: &str, fault: &str, of_primar
             &format!("proffer agent drain {agent} --deadline 90s --wait"),
             &format!("proffer agent reactivate {agent}"),
         ),
+        "full disk" => disks::fill(operator, machine),
+        "shutdown" => {
+            operator.on(machine.name, "systemctl poweroff");
+            faults::without_machine(site, operator, machine, true, || await_writes(operator, &others));
+        }
         _ => faults::without_machine(site, operator, machine, fault == "power cut", || {
             await_writes(operator, &others)
         }),
     }
-    if fault == "power cut" {
+    if matches!(fault, "power cut" | "shutdown") {
         start_registry(operator, machine.name, storage);
     }
     settle(operator);
@@ -127,14 +134,25 @@ fn round(site: &Site, operator: &Operator, storage: &str, fault: &str, of_primar
 }
 
 /// Runs every fault against each server, until `length` has passed.
-pub(super) fn run(site: &Site, operator: &Operator, storage: &str, length: Duration, seed: u64) {
+pub(super) fn run(
+    site: &Site,
+    operator: &Operator,
+    storage: &str,
+    length: Duration,
+    seed: u64,
+    only: Option<&str>,
+) {
+    let is_chosen =
+        |fault: &str| only.is_none_or(|names| names.split(',').any(|it| it.replace('_', " ") == fault));
+    assert!(FAULTS.iter().any(|(fault, _)| is_chosen(fault)), "--only names none of {FAULTS:?}");
     install(operator, storage);
     let (end_ms, mut pauses, mut missed) =
         (now_ms() + length.as_millis() as u64, BTreeMap::<_, Vec<_>>::new(), Vec::new());
     let cases = [true, false].into_iter().flat_map(|of_primary| FAULTS.map(|fault| (fault, of_primary)));
     let cases = cases.cycle().skip(seed as usize % (2 * FAULTS.len())).enumerate();
-    for (_, ((fault, limit_ms), of_primary)) in
-        cases.take_while(|(n, _)| *n < 2 * FAULTS.len() || now_ms() < end_ms)
+    for (_, ((fault, limit_ms), of_primary)) in cases
+        .take_while(|(n, _)| *n < 2 * FAULTS.len() || now_ms() < end_ms)
+        .filter(|(_, ((fault, _), _))| is_chosen(fault))
     {
         let name = format!("{fault} of the {}", if of_primary { "primary" } else { "standby" });
         let pause_ms = round(site, operator, storage, fault, of_primary);

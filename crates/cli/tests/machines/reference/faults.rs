@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::{HOSTS, workload};
+use super::{HOSTS, disks, workload};
 use crate::operator::Operator;
 use crate::site::{Machine, Site};
 
@@ -27,10 +27,15 @@ pub(super) enum Kind {
     Reboot,
     PowerCut,
     Partition,
+    /// An orderly reboot without a drain. `Reboot` is a reset.
+    Shutdown,
+    FullDisk,
+    /// A `Shutdown` of the machine that has all instances of a service.
+    ShutdownOfAllInstances,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Deployment,
         Self::Rollback,
         Self::Certificate,
@@ -40,10 +45,12 @@ impl Kind {
         Self::Reboot,
         Self::PowerCut,
         Self::Partition,
+        Self::Shutdown,
+        Self::FullDisk,
     ];
 
     pub(super) fn loses_machine(self) -> bool {
-        matches!(self, Self::Reboot | Self::PowerCut | Self::Partition)
+        matches!(self, Self::Reboot | Self::PowerCut | Self::Partition | Self::ShutdownOfAllInstances)
     }
 }
 
@@ -113,6 +120,15 @@ impl Round {
             }
             Kind::AgentRestart => pause(&[machine.name], "proffer-agent"),
             Kind::AllMasters => pause(&HOSTS, "proffer-master"),
+            Kind::Shutdown | Kind::ShutdownOfAllInstances => {
+                let has_database = workload::database_machine(operator) == self.machine;
+                let before = workload::clean_exits(operator, machine.name);
+                operator.on(machine.name, "systemctl poweroff");
+                let is_clean = !has_database || workload::clean_exits(operator, machine.name) > before;
+                assert!(is_clean, "the database did not get its stop signal\n{}", machine.logs());
+                without_machine(site, operator, machine, true, || sleep(PAUSE));
+            }
+            Kind::FullDisk => disks::fill(operator, machine),
             Kind::Reboot | Kind::PowerCut | Kind::Partition => {
                 return self.lose_machine(site, operator, other);
             }

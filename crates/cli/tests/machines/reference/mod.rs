@@ -1,6 +1,7 @@
 //! The site of `docs/site.md` under faults, as its visitors see it. `cargo xtask site` sets the variables for a long run.
 
 mod database;
+mod disks;
 mod faults;
 mod growth;
 mod guestbook;
@@ -28,9 +29,7 @@ fn three_machines_recover_and_lose_no_row() {
     let number = |name| var(name).ok().map(|text| text.parse::<u64>().expect(name));
     let length = number("PROFFER_SITE_MINUTES").map(Duration::from_mins);
     let seed = number("PROFFER_SITE_SEED").unwrap_or(1);
-    let only = var("PROFFER_SITE_ONLY")
-        .ok()
-        .map(|name| serde_json::from_value::<Kind>(json!(name)).expect("--only"));
+    let only = var("PROFFER_SITE_ONLY").ok();
     let Some(site) = site("three_machines_recover_and_lose_no_row", HOSTS) else {
         return assert!(length.is_none(), "this machine cannot run the site");
     };
@@ -39,6 +38,7 @@ fn three_machines_recover_and_lose_no_row() {
             std::fs::copy(format!("{dir}/{program}"), site.machines[0].bin.join(program)).expect(program);
         }
     }
+    let _disks = length.map(|_| disks::Disks::attach(&site));
     let mut operator = Operator::new(&site, PAGE);
     operator.on(HOSTS[0], workload::NEW_CERTIFICATE);
     for heading in ["Machines", "Teams", "Certificate", "Backups and alerts"] {
@@ -47,8 +47,10 @@ fn three_machines_recover_and_lose_no_row() {
     assert_eq!(operator.not_followed(), BTreeSet::new());
     workload::create(&operator);
     if let Ok(storage) = var("PROFFER_SITE_IMAGES") {
-        return database::run(&site, &operator, &storage, length.unwrap_or_default(), seed);
+        return database::run(&site, &operator, &storage, length.unwrap_or_default(), seed, only.as_deref());
     }
+    let kind = |name: &str| serde_json::from_value::<Kind>(json!(name)).expect("--only");
+    let only = only.map(|names| Vec::from_iter(names.split(',').map(kind)));
     workload::check_setup(&operator);
     workload::await_recovery(&operator);
 
@@ -68,11 +70,15 @@ fn three_machines_recover_and_lose_no_row() {
         Some(length) => Box::new(
             faults::schedule(seed)
                 .take_while(move |it| it.number <= Kind::ALL.len() || began.elapsed() < length)
-                .filter(move |it| only.is_none_or(|kind| it.kind == kind)),
+                .filter(move |it| only.as_ref().is_none_or(|kinds| kinds.contains(&it.kind))),
         ),
         None => Box::new(short.into_iter()),
     };
-    for round in rounds {
+    for mut round in rounds {
+        let host = HOSTS[round.machine];
+        if round.kind == Kind::Shutdown && !workload::has_instances_without(&operator, host, host, 1) {
+            round.kind = Kind::ShutdownOfAllInstances;
+        }
         println!("{} s: {round:?}", began.elapsed().as_secs());
         let start = Instant::now();
         let full_size = round.run(&site, &operator);

@@ -51,6 +51,8 @@ fn only_the_loss_of_a_machine_excuses_failures_and_only_early_ones() {
     for (kind, failed_at_s, full_size_s, misses) in [
         (Kind::Drain, None, 0, 0),
         (Kind::Drain, Some(0), 0, 1),
+        (Kind::Shutdown, Some(0), 0, 1),
+        (Kind::FullDisk, Some(0), 0, 1),
         (Kind::PowerCut, Some(15), 45, 0),
         (Kind::PowerCut, Some(16), 0, 1),
         (Kind::Partition, None, 46, 1),

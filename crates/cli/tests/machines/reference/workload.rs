@@ -118,16 +118,24 @@ fn show(operator: &Operator, host: &str, id: &str) -> Value {
 }
 
 pub(super) fn database_machine(operator: &Operator) -> usize {
-    let volumes: Value =
-        serde_json::from_str(&operator.on(HOSTS[0], "proffer volume list -o json")).expect("JSON");
-    HOSTS.iter().position(|host| volumes["volumes"][0]["hostname"] == *host).expect("the database's volume")
+    let shown = show(operator, HOSTS[0], "eng/db");
+    HOSTS.iter().position(|host| shown["tasks"][0]["host"] == *host).expect("the database runs")
+}
+
+/// How often Redis has shut down in order on this machine.
+pub(super) fn clean_exits(operator: &Operator, host: &str) -> usize {
+    operator.on(host, "grep -rls 'ready to exit' /var/lib/proffer/agent/logs || true").lines().count()
 }
 
 pub(super) fn has_full_size_without(operator: &Operator, host: &str, lost: &str) -> bool {
+    has_instances_without(operator, host, lost, INSTANCES)
+}
+
+pub(super) fn has_instances_without(operator: &Operator, host: &str, lost: &str, count: usize) -> bool {
     let serves = |task: &&Value| task["healthy"] == true && task["host"] != lost;
     REPLICATED
         .iter()
-        .all(|id| list(&show(operator, host, id), "tasks").iter().filter(serves).count() >= INSTANCES)
+        .all(|id| list(&show(operator, host, id), "tasks").iter().filter(serves).count() >= count)
 }
 
 pub(super) fn await_recovery(operator: &Operator) {
