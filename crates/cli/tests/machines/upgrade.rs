@@ -93,9 +93,15 @@ fn a_rolling_upgrade_and_its_rollback_restart_no_task() {
     cluster.switch(&["node-1"], Version::Current);
     cluster.you.on("master-1", "proffer admin finish-upgrade");
     cluster.stage("finished");
-    // The masters now read the old snapshot, and entries of both encodings.
+    // The masters now read the old snapshot, and entries of both cluster versions.
     cluster.switch(&["node-2", "master-1", "master-2", "master-3"], Version::Current);
     cluster.stage("restarted");
+    cluster.you.until("master-1", "proffer cluster settings -o json", |list| {
+        let has = |name: &str, value: &str| {
+            items(&list["settings"]).iter().any(|it| it["name"] == name && it["value"] == value)
+        };
+        has("network-pool", "10.64.0.0/14") && has("defaults", "0.5")
+    });
 
     install(&cluster.you, "master-3", Version::Released);
     cluster.you.on("master-3", "systemctl restart proffer-master || true");
@@ -138,15 +144,13 @@ impl<'a> Cluster<'a> {
             you.follow("Masters", block);
         }
         voters_are(&you, &MASTERS);
-        for name in MASTERS {
-            you.on(name, "echo 'network-pool = \"10.64.0.0/14\"' >>/etc/proffer/master.toml\nsystemctl restart proffer-master");
-            voters_are(&you, &MASTERS);
-        }
+        you.on(YOU, "proffer cluster set network-pool 10.64.0.0/14");
         for name in NODES {
             let token = you.on(YOU, "proffer auth join-token --agent | grep -o 'pfj_[^ ]*'");
             you.on(name, &format!("proffer join master-1.example:5050 {token}{EQUIP}\n{IMAGE}"));
-            you.until(YOU, "proffer agent list -o json", |list| {
-                agent(list, name)["attributes"]["device_problem.1"].is_string()
+            let id = agent(&read(&you, "proffer agent list -o json"), name)["agent_id"].clone();
+            you.until(YOU, &format!("proffer agent explain {id} -o json"), |why| {
+                why.to_string().contains("/dev/missing")
             });
         }
         let site = json!({
@@ -227,6 +231,8 @@ impl<'a> Cluster<'a> {
         if let Some(last) = self.stages.last() {
             self.you.on(YOU, &format!("proffer job run eng.{last} --wait --timeout 2m"));
         }
+        // The definition is unchanged for every version, and an update is possible although released agents cannot check it.
+        self.you.on(YOU, "proffer apply site.json each.json\nsed s/86400/86401/ each.json >next.json\nproffer apply next.json --dry-run");
         self.record(0);
 
         for node in NODES {
