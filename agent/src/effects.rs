@@ -363,6 +363,7 @@ impl Effects {
             mounts: data::mounts_in_sandbox(core, container),
             wakers: self.wakers.clone(),
             images: self.makers.images(),
+            preflight: self.makers.preflight(),
             volumes: self.makers.volumes.clone(),
             networks: self.makers.networks.clone(),
             wishes: self.wishes.clone(),

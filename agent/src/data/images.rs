@@ -44,12 +44,19 @@ pub(super) async fn list(images: &Images, outbound: &Outbound) -> Result<(), Gon
 
 pub(super) async fn inspect(
     images: &Images,
-    request: admin::InspectImageRequest,
+    preflight: &crate::make::Preflight,
+    mut request: admin::InspectImageRequest,
     outbound: &Outbound,
 ) -> Result<(), Gone> {
     let inspection = async {
-        let (store, name) = images.open_for(&request).await.map_err(refusal)?;
         let mut image = admin::InspectImageResponse::default();
+        if let Some(task) = request.task.take() {
+            let task = proffer_wire::from_proto::lone_spec(task)
+                .map_err(|why| Refusal::new(ErrorReason::Refused, why.to_string()))?;
+            image.problems = Box::pin(preflight.check(request, task)).await;
+            return Ok(image);
+        }
+        let (store, name) = images.open_for(&request).await.map_err(refusal)?;
         if request.digest_only {
             let pinned = store.pin(&name).await.map_err(refusal)?;
             image.digest = pinned.name.digest().unwrap_or(pinned.image).to_string();
@@ -113,10 +120,10 @@ async fn get(
 }
 
 /// Ends with the request, also if its operator has gone.
-struct Held(Store, Arc<str>);
+pub(crate) struct Held(Store, Arc<str>);
 
 impl Held {
-    fn new(store: &Store, image: proffer_images::Digest) -> Result<Self, proffer_images::Error> {
+    pub(crate) fn new(store: &Store, image: proffer_images::Digest) -> Result<Self, proffer_images::Error> {
         static SERIAL: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let serial = SERIAL.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let key: Arc<str> = format!("{PULL_PREFIX}{serial}").into();

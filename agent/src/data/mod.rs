@@ -10,7 +10,7 @@ mod exec;
 mod files;
 mod forward;
 mod grant;
-mod images;
+pub(crate) mod images;
 mod logs;
 mod sandbox;
 mod upload;
@@ -99,6 +99,7 @@ pub(crate) struct Tools<L> {
     pub(crate) wakers: Wakers,
     /// The node's images.
     pub(crate) images: Arc<Images>,
+    pub(crate) preflight: crate::make::Preflight,
     /// The node's persistent volumes.
     pub(crate) volumes: Volumes,
     pub(crate) networks: crate::networks::Networks,
@@ -283,7 +284,7 @@ async fn act<L: Logs>(
         },
         (DataAction::ReadImages, Some(Ask::ListImages(_))) => images::list(&tools.images, outbound).await,
         (DataAction::ReadImages, Some(Ask::InspectImage(request))) => tokio::select! {
-            read = images::inspect(&tools.images, request, outbound) => read,
+            read = images::inspect(&tools.images, &tools.preflight, request, outbound) => read,
             _ = requests.message() => Err(Gone),
         },
         (DataAction::ChangeImages, Some(Ask::PullImage(pull))) => tokio::select! {

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use proffer_containerizer::DiskRule;
-use proffer_images::{DownloadOptions, Downloads, Error, Mirror, Prune, Wanted};
+use proffer_images::{DownloadError, DownloadOptions, Downloads, Error, Mirror, Prune, Wanted};
 use proffer_types::LaunchId;
+use proffer_types::container::Download;
 use proffer_types::record::LaunchOrder;
 use proffer_types::resources::ScalarKind;
 use tokio::sync::{OnceCell, mpsc};
@@ -83,6 +84,36 @@ impl Files {
         })
         .await?;
         Ok(dir)
+    }
+
+    /// Why a file cannot be downloaded. A limit of no bytes ends the transfer as soon as the server sends the file.
+    pub(super) async fn probe(&self, download: &Download) -> Option<DownloadError> {
+        let wanted = [Wanted {
+            url: download.url.clone(),
+            sha256: download.sha256,
+            path: "probe".into(),
+            unpack: false,
+            executable: false,
+        }];
+        // An empty file is within the limit, and then has nowhere to go.
+        let nowhere = self.ready.join("probe");
+        let downloads = self.downloads().await.ok()?;
+        downloads.get(&wanted, &nowhere, (0, 0), Some(0), |_| {}).await.err().filter(|error| {
+            use DownloadError::{
+                Answer, Certificate, Denied, Forbidden, NotFound, Redirect, Unreachable, Url,
+            };
+            matches!(
+                error,
+                Url { .. }
+                    | NotFound { .. }
+                    | Denied { .. }
+                    | Answer { .. }
+                    | Certificate { .. }
+                    | Unreachable { .. }
+                    | Forbidden { .. }
+                    | Redirect { .. }
+            )
+        })
     }
 
     /// Removes what a launch has not taken.

@@ -10,6 +10,7 @@ mod fill;
 mod hosts;
 mod images;
 mod names;
+mod preflight;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -35,6 +36,7 @@ use compose::{DIRS_BYTES_MAX, OfImage};
 use downloads::Files;
 pub(crate) use images::{Images, PULL_PREFIX, words};
 pub(crate) use names::Names;
+pub(crate) use preflight::Preflight;
 
 pub use images::Settings;
 
@@ -147,6 +149,8 @@ pub struct Makers {
     pub(crate) volumes: Volumes,
     pub(crate) networks: Networks,
     pub(crate) shared_dirs: Vec<RoleDir>,
+    /// Those of the containerizer, unless it is a fake.
+    pub(crate) options: Option<Arc<proffer_containerizer::Options>>,
     pub(crate) news: mpsc::UnboundedSender<News>,
     launches: BTreeMap<LaunchId, Things>,
 }
@@ -194,6 +198,7 @@ impl Makers {
                 volumes,
                 networks: Networks::default(),
                 shared_dirs: Vec::new(),
+                options: None,
                 news,
                 launches: BTreeMap::new(),
             },

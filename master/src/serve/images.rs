@@ -61,6 +61,10 @@ pub(super) async fn inspect(
     // The agent uses the role's registry credentials.
     let object = Object::Role { role: &role, own: true, user: None };
     sight.check(Action::Launch, object).map_err(|denied| status::denied(&denied))?;
+    if request.task.is_some() {
+        // The response tells of a node's users and directories, and a team may be unable to launch there.
+        sight.check(Action::Launch, Object::Cluster).map_err(|denied| status::denied(&denied))?;
+    }
     if let Some(name) = &request.pull_secret {
         let role = Role::new(&name.role)
             .map_err(|why| Status::invalid_argument(format!("pull_secret.role: {why}")))?;

@@ -255,7 +255,7 @@ impl ContainerSpec {
 }
 
 /// The files of a container with an image.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageFiles {
     /// The directories of its layers, lowest first, in `images` of the work directory. Nothing may change in them.
     pub layers: Vec<PathBuf>,

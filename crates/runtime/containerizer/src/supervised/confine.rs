@@ -16,6 +16,16 @@ use super::dirs::Dirs;
 use crate::cgroup::{Counters, Entry, Extras, Limits, Room, Tree};
 use crate::{ContainerSpec, Error, Isolation, Usage, Users};
 
+/// Whether a container gets a user namespace.
+pub(super) fn is_private(spec: &ContainerSpec, users: &Users) -> bool {
+    match spec.container.users {
+        UserNamespace::Private => true,
+        // Named networks recognize the edge proxy by a group of the node.
+        UserNamespace::Default => users.private && !spec.role.is_edge(),
+        UserNamespace::Host => false,
+    }
+}
+
 /// By isolation.
 #[derive(Clone, Debug)]
 pub(crate) enum Confinement {
@@ -69,12 +79,7 @@ impl Confinement {
         kin: &[LaunchId],
         users: &Users,
     ) -> Result<Option<u32>, Error> {
-        let private = match spec.container.users {
-            UserNamespace::Private => true,
-            // Named networks recognize the edge proxy by a group of the node.
-            UserNamespace::Default => users.private && !spec.role.is_edge(),
-            UserNamespace::Host => false,
-        };
+        let private = is_private(spec, users);
         let refused = |why: &str| Error::Refused { field: "container.users".into(), why: why.into() };
         match self {
             Self::Nothing(_) => Ok(None),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use proffer_launcher::{IdRange, make_read_only};
 use proffer_lifecycle::{Input, Need, Request, Size, Unfit};
-use proffer_types::container::{Network, UserNamespace};
+use proffer_types::container::Network;
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{Descriptor, Graft};
 
@@ -18,7 +18,7 @@ use super::grafts::{self, Sandbox};
 use super::listeners;
 use super::machine::Machine;
 use super::moved::Moving;
-use super::user::{Account, Refused, any_account};
+use super::user::Account;
 use super::volumes::Own;
 use crate::cgroup::Room;
 use crate::error::chain;
@@ -144,25 +144,7 @@ impl Machine {
         // Those of a group share files, and so the ids of their owners.
         let ids =
             self.confinement.ids(spec, parts.group.as_deref().unwrap_or_default(), &self.options.users)?;
-        let account = match &spec.image {
-            // An image has users of its own.
-            Some(image) if ids.is_some() => Account::private(image.uid, image.gid),
-            Some(image) if spec.privileges.is_elevated() => Ok(Account { uid: image.uid, gid: image.gid }),
-            None if spec.privileges.is_elevated() => any_account(&spec.user),
-            _ => {
-                let mut found = self.accounts.find(&spec.user, ids.is_some(), &self.options.task_users);
-                // Mesos clients send the user of their scheduler's host. In a user namespace a name grants nothing.
-                let is_mesos = || spec.env.iter().any(|(name, _)| name == "MESOS_SANDBOX");
-                if matches!(found, Err(Refused::Unknown(_) | Refused::TooHigh(..)))
-                    && spec.container.users == UserNamespace::Private
-                    && is_mesos()
-                {
-                    found = self.accounts.find("", ids.is_some(), &self.options.task_users);
-                }
-                found
-            }
-        };
-        let account = super::user::check_added_groups(spec, ids.is_some()).and(account);
+        let account = self.accounts.of(spec, ids.is_some(), &self.options.task_users);
         let mut account = account.map_err(|why| Unfit {
             reason: Reason::UserRefused,
             message: why.to_string(),

@@ -22,6 +22,7 @@ mod make;
 mod message;
 mod mount_points;
 mod moved;
+mod preflight;
 mod protocol;
 mod records;
 mod recover;

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use nix::unistd::{Group, Uid, User};
+use proffer_types::container::UserNamespace;
 
 use crate::{ContainerSpec, Users};
 
@@ -171,6 +172,34 @@ pub(crate) struct Accounts {
 }
 
 impl Accounts {
+    /// The account that a container runs as.
+    pub(crate) fn of(
+        &mut self,
+        spec: &ContainerSpec,
+        private: bool,
+        allowed: &BTreeSet<String>,
+    ) -> Result<Account, Refused> {
+        let account = match &spec.image {
+            // An image has users of its own.
+            Some(image) if private => Account::private(image.uid, image.gid),
+            Some(image) if spec.privileges.is_elevated() => Ok(Account { uid: image.uid, gid: image.gid }),
+            None if spec.privileges.is_elevated() => any_account(&spec.user),
+            _ => {
+                let mut found = self.find(&spec.user, private, allowed);
+                // Mesos clients send the user of their scheduler's host. In a user namespace a name grants nothing.
+                let is_mesos = || spec.env.iter().any(|(name, _)| name == "MESOS_SANDBOX");
+                if matches!(found, Err(Refused::Unknown(_) | Refused::TooHigh(..)))
+                    && spec.container.users == UserNamespace::Private
+                    && is_mesos()
+                {
+                    found = self.find("", private, allowed);
+                }
+                found
+            }
+        };
+        check_added_groups(spec, private).and(account)
+    }
+
     /// The account of a user, in a range of its own or among the node's.
     pub(crate) fn find(
         &mut self,

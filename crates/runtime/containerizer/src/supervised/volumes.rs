@@ -137,6 +137,11 @@ pub(super) fn mounts(
     Ok(mounts)
 }
 
+/// Whether every role may mount this host path read-only.
+pub(super) fn is_built_in(path: &Path) -> bool {
+    [SERVICES_PROGRAM, LOCALTIME, TIMEZONE].map(Path::new).contains(&path)
+}
+
 /// The node's `/etc/localtime` or `/etc/timezone`. Many distributions lack the latter, and an empty former means UTC.
 fn time_zone(path: &Path) -> Vec<u8> {
     std::fs::read(path).unwrap_or_else(|_| {
