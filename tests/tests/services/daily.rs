@@ -3,6 +3,7 @@
 mod apply;
 mod inside;
 mod jobs;
+mod references;
 mod releases;
 
 use std::fs;

@@ -233,6 +233,9 @@ pub(crate) enum SecretVerb {
         /// The role whose tasks may use the secret, and its name.
         #[arg(value_name = "ROLE/NAME", value_parser = secret)]
         secret: SecretName,
+        /// Do not ask for confirmation if it is in use. Without a terminal, its users are only named.
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 

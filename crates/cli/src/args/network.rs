@@ -29,7 +29,13 @@ pub(crate) enum NetworkVerb {
     Check(Named),
     /// Remove a network that has no tasks.
     #[command(alias = "rm")]
-    Remove(Named),
+    Remove {
+        #[command(flatten)]
+        named: Named,
+        /// Do not ask for confirmation if it is in use. Without a terminal, its users are only named.
+        #[arg(short, long)]
+        yes: bool,
+    },
 }
 
 #[derive(Debug, Args)]

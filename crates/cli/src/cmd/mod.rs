@@ -29,6 +29,7 @@ pub(crate) mod secret;
 pub(crate) mod service;
 pub(crate) mod task;
 pub(crate) mod top;
+mod used_by;
 pub(crate) mod volume;
 mod volume_move;
 pub(crate) mod what_if;
@@ -86,7 +87,8 @@ pub(crate) fn version(out: &Out) -> Result<(), Failure> {
 /// `proffer status`
 pub(crate) async fn status(cluster: &Cluster, out: &Out) -> Result<(), Failure> {
     let (view, summary) = cluster.admin.status().await?;
-    out.status(&Status::new(view.cluster, summary))
+    let warnings = package::full_pods(cluster).await;
+    out.status(&Status { warnings, ..Status::new(view.cluster, summary) })
 }
 
 /// `proffer offer list`

@@ -23,10 +23,18 @@ pub(crate) async fn network(cluster: &Cluster, verb: NetworkVerb, out: &Out) -> 
             out.said(&check, &render::network::check(&check))?;
             return Ok((!check.problems.is_empty()).into());
         }
-        NetworkVerb::Remove(it) => {
+        NetworkVerb::Remove { named: it, yes } => {
+            let mut users = Vec::new();
+            // The removal reports what is wrong with the name.
+            if let Some(found) = admin.network(&it.network).await.ok().and_then(|it| it.network) {
+                let name = format!("{}/{}", found.team, found.name);
+                users = super::used_by::report(cluster, "network", &name, !yes && found.tasks == 0).await?;
+            }
             admin.remove_network(&it.network).await?;
             let text = format!("removed network {}", render::text::clean(&it.network));
-            return out.said(&serde_json::json!({ "removed": it.network }), &text).map(|()| 0);
+            return out
+                .said(&serde_json::json!({ "removed": it.network, "used_by": users }), &text)
+                .map(|()| 0);
         }
         NetworkVerb::Show(it) => it.network,
         NetworkVerb::Create(args) => {

@@ -44,12 +44,13 @@ pub(crate) async fn secret(cluster: &Cluster, verb: SecretVerb, out: &Out) -> Re
             let table = out.table(&["SECRET", "VERSION", "AGE"], &[], secrets.iter().map(row).collect());
             out.said(&json!({ "secrets": secrets.iter().map(record).collect::<Vec<Value>>() }), &table)
         }
-        SecretVerb::Delete { secret } => {
+        SecretVerb::Delete { secret, yes } => {
             let (role, name) = (secret.role.to_string(), secret.name);
+            let users = super::used_by::report(cluster, "secret", &format!("{role}/{name}"), !yes).await?;
             let order = DeleteSecret { role: role.clone(), name: name.clone() };
             access::change(&cluster.admin, Order::DeleteSecret(order)).await?;
             out.said(
-                &json!({ "role": role, "name": name, "deleted": true }),
+                &json!({ "role": role, "name": name, "deleted": true, "used_by": users }),
                 &format!("deleted {role}/{name}"),
             )
         }

@@ -200,6 +200,10 @@ async fn created(cluster: &Cluster, name: &VolumeName, out: &Out) -> Result<(), 
 async fn destroy(cluster: &Cluster, copy: &OneCopy, yes: bool, out: &Out) -> Result<(), Failure> {
     let volume = choose(cluster, copy).await?;
     let (name, place) = (volume.name.clone(), text::clean(&volume.place()));
+    let users = match volume.state == VolumeState::Unclaimed {
+        true => Vec::new(),
+        false => super::used_by::report(cluster, "volume", &name, false).await?,
+    };
     if !yes {
         let used = volume.used_bytes.map(|used| format!(", {} used", text::size(used))).unwrap_or_default();
         let size = text::size(volume.size_bytes);
@@ -231,7 +235,7 @@ async fn destroy(cluster: &Cluster, copy: &OneCopy, yes: bool, out: &Out) -> Res
     };
     if out.format() != Format::Table {
         return out.document(
-            &serde_json::json!({ "name": name, "agent_id": volume.agent_id, "deleted": left.is_none() }),
+            &serde_json::json!({ "name": name, "agent_id": volume.agent_id, "deleted": left.is_none(), "used_by": users }),
         );
     }
     let rest = match left {

@@ -14,7 +14,7 @@ use serde_json::json;
 use super::access::Access;
 use super::call::{Call, Kind};
 use super::fault::{Fault, reply};
-use super::{dry_run, events, names, volumes};
+use super::{dry_run, events, names, successors, volumes};
 use crate::View;
 
 /// Proxies and clients limit the size of headers.
@@ -32,6 +32,19 @@ pub(super) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
+    fn new(view: &'a View, now: u64, access: &'a Access) -> Self {
+        let mut draft = Self {
+            tree: view.desired.tree(),
+            edit: view.desired.edit(now),
+            access,
+            options: view.desired.options(),
+            named: Vec::new(),
+            warnings: Vec::new(),
+        };
+        view.desired.earlier_configurations().for_each(|earlier| draft.edit.reserve_ports(&earlier.spec));
+        draft
+    }
+
     /// A service that exists and that the caller may change.
     pub(super) fn existing(&mut self, kind: Kind, id: &PathId) -> Result<&'a Arc<Service>, Fault> {
         let service = self.access.find(self.tree, kind, id)?;
@@ -160,15 +173,7 @@ pub(super) fn target(
     edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault>,
 ) -> Result<Target, Fault> {
     let (old, options) = (view.desired.tree(), view.desired.options());
-    let mut draft = Draft {
-        tree: old,
-        edit: view.desired.edit(now),
-        access,
-        options,
-        named: Vec::new(),
-        warnings: Vec::new(),
-    };
-    view.desired.earlier_configurations().for_each(|earlier| draft.edit.reserve_ports(&earlier.spec));
+    let mut draft = Draft::new(view, now, access);
     edit(&mut draft)?;
     let Draft { edit, named, mut warnings, .. } = draft;
     let tree = edit.finish()?;
@@ -191,6 +196,7 @@ pub(super) fn target(
             format!("{}: its dependency {id} was not found; one that does not exist is ignored", service.id())
         }));
     }
+    warnings.extend(dependents(old, &tree, access));
     warnings.extend(volumes::other_writers(old, &tree, access));
     let (of_routes, outage) = view.edge.preview(&tree, &view.desired, &view.actual);
     warnings.extend(of_routes);
@@ -198,6 +204,14 @@ pub(super) fn target(
     warnings.extend(stranded(view, &tree, false));
     let outage = outage.or_else(|| Some(stranded(view, &tree, true)? + ", or use --force"));
     Ok(Target { tree, named, warnings, outage })
+}
+
+/// Names the visible services that depend on one that the change removes.
+fn dependents(old: &Tree, new: &Tree, access: &Access) -> Vec<String> {
+    let exists = |tree: &Tree, id: &PathId| tree.get(id).is_some() || tree.group(id).is_some();
+    let all = new.services().values().flat_map(|it| it.spec.dependencies().iter().map(move |id| (it, id)));
+    let left = all.filter(|(it, id)| !exists(new, id) && exists(old, id) && access.sees(it.spec.role()));
+    left.map(|(it, id)| format!("{id} is removed, but {} depends on it", it.id())).collect()
 }
 
 /// Why a service would stop on an agent that cannot start its successor.
@@ -228,17 +242,6 @@ pub(super) fn unfit(view: &View, spec: &Spec) -> Option<String> {
     (spec.instances() > 0).then(|| can_ever_fit(spec, &view.actual).err()).flatten()
 }
 
-/// Why a service cannot join the network that it newly names.
-fn missing_network(old: &Tree, new: &Tree, networks: &[NamedNetwork], planned: &[String]) -> Option<String> {
-    new.changed_since(old).iter().filter_map(|id| new.get(id)).find_map(|service| {
-        let (name, role) = (service.spec.network()?, service.spec.role());
-        let is_new = old.get(service.id()).is_none_or(|old| old.spec.network() != Some(name));
-        require_network(networks, name, role, role)
-            .err()
-            .filter(|_| is_new && !planned.iter().any(|it| it == name))
-    })
-}
-
 /// Checks that tasks of `role` can join a network. The advice is to create it for `owner`.
 pub(super) fn require_network(
     networks: &[NamedNetwork],
@@ -260,18 +263,15 @@ impl Call {
     pub(super) async fn deploy(
         &self,
         force: bool,
-        edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault> + Send + 'static,
+        edit: impl FnOnce(&mut Draft<'_>) -> Result<(), Fault> + Clone + Send + 'static,
     ) -> Result<Outcome, Fault> {
         let (access, may_move) = (self.access.clone(), self.flag("force", false)?);
-        // Without the list, a missing network is reported by the launches.
-        let mentions = |key: &[u8]| self.incoming.request.body.windows(key.len()).any(|part| part == key);
-        let may_join = mentions(b"\"networks\"") || mentions(b"\"ipAddress\"");
-        let (networks, pulls) =
-            (if may_join { self.networks().await } else { None }, self.flag("pull", false)?);
-        // A strict dry run refuses what the change would, except for the networks that its client will create first.
-        let is_dry_run = self.is_dry_run() && !self.flag("strict", false)?;
-        let planned =
-            Vec::from_iter(self.parameters("network").filter(|_| self.is_dry_run()).map(str::to_owned));
+        let (is_dry_run, pulls) =
+            (self.is_dry_run() && !self.flag("strict", false)?, self.flag("pull", false)?);
+        // The commit cannot wait for the masters or for agents, so the references are checked on a trial.
+        let mut trial = Draft::new(&self.view, self.now, &self.access);
+        edit.clone()(&mut trial)?;
+        let of_references = Box::pin(successors::check(self, &trial.edit.finish()?)).await?;
         let missing = self.missing_certificates().await;
         self.commit(force, move |view, now, force| {
             let Target { tree, named, mut warnings, outage } = target(view, now, &access, edit)?;
@@ -281,14 +281,7 @@ impl Call {
             } else if let Some(why) = outage.or(no_certificate) {
                 return Err(Fault::rule("/labels", why));
             }
-            match networks
-                .and_then(|networks| missing_network(view.desired.tree(), &tree, &networks, &planned))
-            {
-                // A client may test its definitions before it creates their network.
-                Some(why) if is_dry_run => warnings.push(why),
-                Some(why) => return Err(Fault::rule("/networks(0)/name", why)),
-                None => {}
-            }
+            warnings.extend(of_references);
             let request = Request { now, author: access.author(), force, may_move, pulls, named };
             let (desired, deployment) = view.desired.submit(tree, &request)?;
             Ok((desired, deployment, request.named, warnings))
@@ -312,14 +305,17 @@ impl Call {
     pub(super) async fn derive(
         &self,
         force: bool,
-        derive: impl FnOnce(&Desired, &Request) -> Result<(Desired, Arc<Deployment>), Fault> + Send + 'static,
+        derive: impl Fn(&Desired, &Request) -> Result<(Desired, Arc<Deployment>), Fault> + Send + 'static,
     ) -> Result<Outcome, Fault> {
         let (access, may_move) = (self.access.clone(), self.flag("force", false)?);
+        let trial = Request { now: self.now, force: true, may_move, ..Request::default() };
+        let warnings =
+            Box::pin(successors::check(self, derive(&self.view.desired, &trial)?.0.tree())).await?;
         self.commit(force, move |view, now, force| {
             let request = Request { now, author: access.author(), force, may_move, ..Request::default() };
             let (desired, deployment) = derive(&view.desired, &request)?;
             access.check_change(view.desired.tree(), desired.tree(), desired.options())?;
-            Ok((desired, deployment, Vec::new(), Vec::new()))
+            Ok((desired, deployment, Vec::new(), warnings))
         })
         .await
     }

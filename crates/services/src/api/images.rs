@@ -75,6 +75,7 @@ fn sources(spec: &Spec) -> impl Iterator<Item = (Tag<'_>, Source)> {
 }
 
 /// What a request asks of the tags of its services, and what their registries have said.
+#[derive(Clone)]
 struct Tags {
     pulls: bool,
     /// Whether a changed definition keeps the images of its unchanged tags.
@@ -115,6 +116,9 @@ impl Call {
             (Instant::now() + if decides { PULL_TIMEOUT } else { WARNING_TIMEOUT }, Vec::new());
         for (source, spec) in wanted {
             let (image, role, secret) = source.clone();
+            if secret.as_ref().is_some_and(|(role, name)| self.plans("secret", &format!("{role}/{name}"))) {
+                continue;
+            }
             let pull_secret = secret.map(|(role, name)| PullSecret { role, name });
             let request =
                 InspectImageRequest { image, role, pull_secret, digest_only: true, ..Default::default() };

@@ -15,6 +15,7 @@ use serde_json::json;
 use super::access::Access;
 use super::call::Call;
 use super::fault::{Fault, Reply, ok, reply};
+use super::references::{self, Workload};
 use crate::jobs::Snapshot;
 use crate::{quota, task_spec};
 
@@ -160,15 +161,28 @@ impl<'a> JobCall<'a> {
         Ok(definition)
     }
 
-    /// Returns the job, and whether it is new. With `schedules` of `None`, it keeps those that it has.
+    /// Refuses an update that would break a job. What a new job lacks, or what the job lacked before, is a warning.
+    async fn check_references(&self, new: &Definition) -> Result<Vec<String>, Fault> {
+        let old = self.job(&new.job.id).ok().map(|it| Workload::of_job(&it.record.definition));
+        let both = Vec::from_iter([Workload::of_job(new)].into_iter().chain(old));
+        let mut missing = Box::pin(references::missing(self.call, &both)).await?;
+        if let ([now, before], false) = (&missing[..], self.call.has_unknown_plans()) {
+            let broken = Vec::from_iter(now.iter().filter(|it| !before.contains(it)).cloned());
+            references::refuse(&broken, "The job was not changed")?;
+        }
+        Ok(missing.swap_remove(0))
+    }
+
+    /// Returns the job, whether it is new, and warnings. With `schedules` of `None`, it keeps those that it has.
     pub(super) async fn define(
         &self,
         job: Job,
         schedules: Option<Vec<Schedule>>,
         mode: Mode,
-    ) -> Result<(Entry, bool), Fault> {
+    ) -> Result<(Entry, bool, Vec<String>), Fault> {
         let (access, id) = (self.call.access.clone(), job.id.clone());
         let definition = self.authorize(job, mode)?;
+        let warnings = self.check_references(&definition).await?;
         let admin = self.call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE);
         require_upgraded(&admin.masters().await.unwrap_or_default())?;
         let change = move |jobs: &Jobs, now| {
@@ -180,7 +194,7 @@ impl<'a> JobCall<'a> {
                 find(jobs, &access, id)?;
             }
             let new = jobs.define(definition, schedules, now)?;
-            Ok((Some(new.clone()), (new, old.is_none())))
+            Ok((Some(new.clone()), (new, old.is_none(), warnings)))
         };
         self.call.services.jobs.change(&id, change).await?
     }
@@ -201,6 +215,12 @@ impl<'a> JobCall<'a> {
     }
 
     async fn start_with(&self, id: &str, start: Start) -> Result<Arc<Run>, Fault> {
+        let entry = self.job(id)?;
+        self.call.access.require(entry.role().as_str())?;
+        require_launch(&self.call.access, &entry.record.definition)?;
+        // A run waits for a volume, but fails without its secrets.
+        let secrets = Workload::of_job(&entry.record.definition).secrets();
+        Box::pin(references::require_secrets(self.call, secrets, "No run was started")).await?;
         let started = self.edit(id, |jobs, entry, access, now| {
             require_launch(access, &entry.record.definition)?;
             Ok(jobs.start(entry, access.author(), start, now)?)
@@ -229,7 +249,7 @@ impl<'a> JobCall<'a> {
     async fn save(&self, id: &str) -> Reply {
         let parsed = parse_job(&self.call.body()?, Some(id), &self.snapshot.jobs.zones)?;
         let mode = if self.call.flag("create", false)? { Mode::Create } else { Mode::Either };
-        let (entry, created) = self.define(parsed.job, Some(parsed.schedules), mode).await?;
+        let (entry, created, missing) = self.define(parsed.job, Some(parsed.schedules), mode).await?;
         let warnings = repeated_keys(&self.call.incoming.request.body).into_iter().chain(parsed.warnings);
         let misfit = proffer_jobs::fit_warning(&entry.record.definition, self.report().cluster);
         // Only on request, because it costs the leader a pass over all tasks.
@@ -238,7 +258,8 @@ impl<'a> JobCall<'a> {
         let limit = limit
             .filter(|it| it.cause == proffer_marathon::status::Cause::Limit)
             .map(|it| format!("a run would wait. {}", it.message));
-        let warnings = warnings.map(|warning| warning.to_string()).chain(misfit).chain(limit).collect();
+        let warnings =
+            warnings.map(|warning| warning.to_string()).chain(missing).chain(misfit).chain(limit).collect();
         ok(&Saved { job: self.report().detail(&entry, true), created, warnings })
     }
 
@@ -307,8 +328,10 @@ pub(super) async fn dry_run(call: &Call) -> Reply {
             );
             Ok(draft.define(definition, Some(parsed.schedules), call.now)?)
         };
-        let new =
-            define().map_err(|fault| Fault::new(fault.0.status, format!("job {id}: {}", fault.text())))?;
+        let named = |fault: Fault| Fault::new(fault.0.status, format!("job {id}: {}", fault.text()));
+        let new = define().map_err(named)?;
+        let missing = jobs.check_references(&new.record.definition).await.map_err(named)?;
+        warnings.extend(missing.iter().map(|it| format!("job {id}: {it}")));
         let shown = |entry| jobs.report().detail(entry, true).definition;
         let fields = draft.get(id).map(|old| difference(&shown(old), &shown(&new)));
         let action = fields

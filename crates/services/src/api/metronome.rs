@@ -2,7 +2,6 @@
 
 use proffer_client::api::Response;
 use proffer_jobs::{Entry, Refusal, Schedule, Scheduled, metronome, parse_job, parse_schedule};
-use proffer_marathon::Warning;
 use proffer_types::text::quoted;
 use serde_json::{Value, json};
 
@@ -61,7 +60,7 @@ fn check_embeds(call: &Call) -> Result<(), Fault> {
 }
 
 /// Metronome's bodies have no place for warnings.
-fn warned(response: Response, warnings: &[Warning]) -> Response {
+fn warned(response: Response, warnings: &[impl ToString]) -> Response {
     let texts = warnings.iter().take(WARNINGS_MAX).map(|warning| warning.to_string());
     let printable = |text: String| text.replace(|c: char| !(' '..='~').contains(&c), "?");
     texts.fold(response, |response, text| response.with_header("proffer-warning", &printable(text)))
@@ -85,8 +84,9 @@ impl JobCall<'_> {
         }
         let parsed = parse_job(&body, id, &self.snapshot.jobs.zones)?;
         let (mode, status) = if id.is_some() { (Mode::Replace, 200) } else { (Mode::Create, 201) };
-        let (entry, _) = self.define(parsed.job, with_schedules.then_some(parsed.schedules), mode).await?;
-        Ok(warned(reply(status, &self.embedded(&entry)), &parsed.warnings))
+        let (entry, _, missing) =
+            self.define(parsed.job, with_schedules.then_some(parsed.schedules), mode).await?;
+        Ok(warned(warned(reply(status, &self.embedded(&entry)), &parsed.warnings), &missing))
     }
 
     async fn route_schedules(&self, job: &str, segments: &[&str]) -> Reply {

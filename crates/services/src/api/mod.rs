@@ -22,12 +22,15 @@ mod pods;
 mod projects;
 mod queue;
 mod records;
+mod references;
 mod removal;
 mod resume;
 pub(crate) mod rollouts;
 mod scale;
 mod services;
+mod successors;
 mod tasks;
+mod users;
 mod volumes;
 
 use proffer_client::api::{ApiServer, Incoming, Responder};
@@ -71,6 +74,7 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "packages", rest @ ..] => packages::route(call, rest).await,
         ["proffer", "v1", "deployments", rest @ ..] => deployments::route_progress(call, rest).await,
         ["proffer", "v1", "volume-move"] => Box::pin(volumes::check_move(call)).await,
+        ["proffer", "v1", "used-by", kind] => Box::pin(users::route(call, kind)).await,
         ["proffer", "v1", "volume-groups"] => volumes::list_groups(call),
         ["proffer", "v1", "projects", rest @ ..] => Box::pin(projects::route(call, rest)).await,
         ["proffer", "v1", "resume"] => Box::pin(resume::route(call)).await,

@@ -10,10 +10,12 @@ use proffer_marathon::project::{ImageFacts, Overview, PortStatus, StorageRequest
 use proffer_marathon::{PathId, Spec, parse_app};
 use proffer_types::{Quantities, Role, features, level};
 use proffer_wire::admin::v1::InspectImageRequest;
+use proffer_wire::common::v1::PullSecret;
 
 use super::call::{Call, split_verb};
 use super::fault::{Fault, Reply, ok};
 use super::jobs::JobCall;
+use super::references::{self, Workload};
 use crate::task_spec;
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
@@ -96,7 +98,7 @@ fn loopback_ports(view: &crate::View, service: &proffer_marathon::Service) -> Ve
 }
 
 /// The loop's own list lacks the volumes of the last seconds.
-async fn observe(call: &Call) -> Result<(Actual, Vec<Volume>), Fault> {
+pub(super) async fn observe(call: &Call) -> Result<(Actual, Vec<Volume>), Fault> {
     let (cluster, rows) = Box::pin(crate::observe::list(&call.services.jobs.admin))
         .await
         .map_err(|error| Fault::new(503, error))?;
@@ -117,7 +119,18 @@ async fn image(call: &Call, group: &PathId, role: &Role) -> Reply {
     if !is_upgraded(call).await? {
         return ok(&None::<ImageFacts>);
     }
-    let request = InspectImageRequest { image: image.into(), role: role.to_string(), ..Default::default() };
+    let mut pull_secret = None;
+    if spec.as_app().and_then(|app| app.docker()).is_some_and(|it| it.pull_config.is_some()) {
+        call.access.require_for_tasks(&task_spec::needs(&spec)?)?;
+        let secret = task_spec::sample(&spec)?.pop().and_then(|task| task.container.pull_secret);
+        pull_secret = secret.map(|it| PullSecret { role: it.role.to_string(), name: it.name });
+    }
+    let request = InspectImageRequest {
+        image: image.into(),
+        role: role.to_string(),
+        pull_secret,
+        ..Default::default()
+    };
     let found = super::images::inspect(call, &observe(call).await?.0, &spec, request)
         .await
         .map_err(|why| Fault::new(409, why))?;
@@ -157,6 +170,9 @@ async fn storage(call: &Call, group: PathId, role: &Role) -> Reply {
             .filter(|it| it.id().parent() != group && it.role() == role.as_str()),
     );
     check_exclusive(&parts, &others, &rows)?;
+    if call.parameter("planned").is_some() {
+        Box::pin(check_secrets(call, &jobs)).await?;
+    }
     let project = Project { group: &group, desired: &call.view.desired, actual: &actual };
     let plan = project.plan(&request, &parts, task_spec::features).map_err(|why| Fault::new(409, why))?;
     if !plan.create.is_empty() || !request.adopt.is_empty() {
@@ -181,6 +197,14 @@ async fn storage(call: &Call, group: PathId, role: &Role) -> Reply {
         .await?;
     }
     ok(&plan)
+}
+
+/// A project's dry run has only its services, and its jobs must not fail after its files were uploaded.
+async fn check_secrets(call: &Call, jobs: &[Spec]) -> Result<(), Fault> {
+    jobs.iter().try_for_each(|it| call.access.require_for_tasks(&task_spec::needs(it)?))?;
+    let names = jobs.iter().flat_map(|it| Workload::of(it).secrets());
+    let external = names.filter(|name| call.parameters("secret").all(|it| it != name));
+    references::require_secrets(call, external.collect(), "A job of the project needs it").await
 }
 
 /// A service with volumes stops before its successor is launched, so that launch must be possible.

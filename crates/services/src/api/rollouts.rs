@@ -24,6 +24,7 @@ use super::access::Access;
 use super::call::{Call, Kind};
 use super::fault::{Fault, Reply, ok};
 use super::jobs::{JobCall, Mode, require_launch};
+use super::references::{self, Workload};
 use crate::store::projects::{self as records, IDENTITY, ROLLOUT};
 use crate::store::{self, Store};
 use crate::{Services, View};
@@ -76,6 +77,25 @@ impl Rollouts {
 
     pub(super) fn get(&self, group: &PathId) -> Option<Rollout> {
         Some(self.record(group)?.status.clone())
+    }
+
+    /// The services and jobs that the active rollouts have yet to complete.
+    pub(super) fn pending(&self) -> Vec<Spec> {
+        let (all, mut specs) = (self.all.borrow().clone(), Vec::new());
+        for (group, record) in &all {
+            let job = |value| {
+                let job = parse_job(value, None, &Zones::none()).ok()?.job;
+                Some(Definition::new(job, Role::new(group.top().name()).ok()?).meaning().ok()?.0.clone())
+            };
+            for step in record.request.steps.iter().skip(record.status.done) {
+                match step {
+                    Step::Deploy(apps) => specs
+                        .extend(apps.iter().filter_map(|it| Some(Spec::from(parse_app(it, group).ok()?.0)))),
+                    Step::Run(value) => specs.extend(job(value)),
+                }
+            }
+        }
+        specs
     }
 
     fn record(&self, group: &PathId) -> Option<Arc<Record>> {
@@ -139,7 +159,7 @@ pub(crate) async fn abandon(store: &Store) -> Result<(), store::Error> {
 pub(super) async fn submit(call: &Call, group: PathId, role: &Role) -> Reply {
     let request: RolloutRequest =
         serde_json::from_value(call.body()?).map_err(|error| Fault::new(400, error))?;
-    authorize(call, &group, role, &request)?;
+    Box::pin(authorize(call, &group, role, &request)).await?;
     let digest = proffer_types::text::hex(&proffer_types::canonical::digest(
         &json!([request.steps, request.optional]).to_string(),
     ));
@@ -169,8 +189,8 @@ pub(super) async fn submit(call: &Call, group: PathId, role: &Role) -> Reply {
 }
 
 /// The steps run with the daemon's rights, so the caller must be allowed each definition, even one that is deployed already.
-fn authorize(call: &Call, group: &PathId, role: &Role, request: &RolloutRequest) -> Result<(), Fault> {
-    let mut apps = BTreeMap::new();
+async fn authorize(call: &Call, group: &PathId, role: &Role, request: &RolloutRequest) -> Result<(), Fault> {
+    let (mut apps, mut runs) = (BTreeMap::new(), Vec::new());
     let check = |spec: &Spec| match spec.id().parent() == *group {
         true => call.access.require(spec.role()),
         false => Err(Fault::rule("/id", format!("{} must be in the group {group}", spec.id()))),
@@ -191,6 +211,7 @@ fn authorize(call: &Call, group: &PathId, role: &Role, request: &RolloutRequest)
                 let definition = Definition::new(parse_job(job, None, &Zones::none())?.job, role.clone());
                 check(&definition.meaning().map_err(Clone::clone)?.0)?;
                 require_launch(&call.access, &definition)?;
+                runs.push(Workload { replaces: true, ..Workload::of_job(&definition) });
                 let jobs = call.services.jobs.snapshot();
                 if let Some(old) = jobs.jobs.get(&definition.job.id) {
                     require_launch(&call.access, &Definition::new(definition.job, old.role().clone()))?;
@@ -206,6 +227,8 @@ fn authorize(call: &Call, group: &PathId, role: &Role, request: &RolloutRequest)
         apps.into_values().try_for_each(|it| draft.put(it))
     })?;
     // Otherwise the step would be refused only after the migration.
+    super::successors::check(call, &target.tree).await?;
+    references::check(call, &runs).await?;
     match target.outage {
         Some(why) if !call.flag("force", false)? => Err(Fault::rule("/labels", why)),
         _ => Ok(()),
@@ -395,7 +418,7 @@ async fn start(
         }
         let parsed =
             parse_job(&placed(&call.view, group, record, definition)?, None, &jobs.snapshot.jobs.zones)?;
-        let (entry, _) = jobs.define(parsed.job, Some(parsed.schedules), Mode::Either).await?;
+        let (entry, ..) = jobs.define(parsed.job, Some(parsed.schedules), Mode::Either).await?;
         let misfit = proffer_jobs::fit_warning(&entry.record.definition, call.view.actual.cluster());
         record.status.warnings.extend(misfit.map(|text| format!("{id}: {text}")));
         record.last_run = Some(entry.runs().map(|run| run.number).max().unwrap_or(0));

@@ -26,11 +26,23 @@ struct One<'a> {
     top: Top<'a>,
     data: &'a NetworkDetails,
     check: Option<&'a NetworkCheck>,
+    used_by: &'a [String],
     here: String,
 }
 
 /// `/ui/networks/TEAM/NAME`, and with a test's result `/ui/networks/TEAM/NAME/check`.
-pub fn network(frame: &Frame, data: &NetworkDetails, check: Option<&NetworkCheck>) -> Page {
+pub fn network(
+    frame: &Frame,
+    data: &NetworkDetails,
+    check: Option<&NetworkCheck>,
+    used_by: &[String],
+) -> Page {
     let here = crate::url::network(&data.network.team, &data.network.name);
-    Page::of(&One { top: Top::new(frame, Place::Networks, data.network.name.clone()), data, check, here })
+    Page::of(&One {
+        top: Top::new(frame, Place::Networks, data.network.name.clone()),
+        data,
+        check,
+        used_by,
+        here,
+    })
 }

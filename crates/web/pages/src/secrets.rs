@@ -24,6 +24,7 @@ pub struct Secret {
     pub name: String,
     pub version: u64,
     pub changed_ms: u64,
+    pub used_by: Vec<String>,
 }
 
 #[derive(Template)]

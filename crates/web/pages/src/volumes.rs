@@ -105,12 +105,14 @@ struct One<'a> {
     size: String,
     gauges: Vec<Gauge>,
     users: Vec<Word>,
+    /// The definitions that refer to it, with or without a task.
+    used_by: &'a [String],
     facts: Vec<Fact>,
     command: String,
 }
 
 /// `/ui/volumes/ROLE/NAME`.
-pub fn volume(frame: &Frame, volume: &Volume) -> Page {
+pub fn volume(frame: &Frame, volume: &Volume, used_by: &[String]) -> Page {
     let size = bytes(volume.size_bytes);
     let kind = if volume.shared { "Shared" } else { "Exclusive" };
     let sub = [Word::text(format!("{kind}, {size} on ")), storage::agent(volume, frame), Word::text(".")];
@@ -150,6 +152,7 @@ pub fn volume(frame: &Frame, volume: &Volume) -> Page {
     Page::of(&One {
         top: Top::new(frame, Place::Volumes, volume.name.clone()),
         volume,
+        used_by,
         here: url::volume(&volume.name, ""),
         state: look::volume(volume),
         sub: sub.into(),

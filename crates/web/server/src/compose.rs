@@ -2,8 +2,6 @@
 //!
 //! Everything is checked before the first change. What needs local files, or a client that waits between steps, is left to the CLI.
 
-use std::collections::BTreeMap;
-
 use axum::response::Response;
 use proffer_client::api::Request;
 use proffer_compose::{INITIAL_VOLUME_BYTES, Pasted, Placement, Project};
@@ -61,10 +59,6 @@ fn conflict(cause: impl Into<String>, remedy: impl Into<String>) -> Fault {
     Problem::new(409, ErrorReason::Refused, cause).advice(remedy).into()
 }
 
-fn image(app: &Value) -> &str {
-    app["container"]["docker"]["image"].as_str().unwrap_or_default()
-}
-
 struct Submission<'a> {
     call: &'a Call,
     registry: &'a Seen,
@@ -87,7 +81,7 @@ impl Submission<'_> {
         self.inspect_images(&draft).await?;
         let project = &self.translate().await?;
         self.check_deployed(project)?;
-        let target = format!("/dry-run/POST/services?force={}", self.force);
+        let target = format!("/dry-run/POST/services?force={}{}", self.force, project.planned());
         let mut preview: Preview = post(self.call, &target, project.definition()).await?;
         let mut orders = Vec::from_iter(self.network(project)?);
         orders.extend(self.volumes(project).await?);
@@ -155,24 +149,18 @@ impl Submission<'_> {
 
     /// Reads the volumes and health checks that the images declare.
     async fn inspect_images(&mut self, draft: &Project) -> Result<(), Fault> {
-        let apps =
-            Vec::from_iter(BTreeMap::from_iter(draft.apps().map(|app| (image(app), app))).into_values());
-        for chunk in apps.chunks(IMAGES_AT_ONCE) {
+        for chunk in draft.images(&self.pasted.input.survey).chunks(IMAGES_AT_ONCE) {
             let mut requests = JoinSet::new();
-            for &app in chunk {
-                let (call, target, app) =
-                    (self.call.clone(), format!("/projects{}::image", draft.group), app.clone());
+            for image in chunk {
+                let (call, target, image) =
+                    (self.call.clone(), format!("/projects{}::image", draft.group), image.clone());
                 requests.spawn(async move {
-                    (post::<Option<ImageFacts>>(&call, &target, app.clone()).await, app)
+                    (post::<Option<ImageFacts>>(&call, &target, image.app.clone()).await, image)
                 });
             }
-            for (result, app) in requests.join_all().await {
-                let (input, name) = (&mut self.pasted.input, image(&app));
-                // Only a task can use a pull secret.
-                let may_continue = self.is_preview
-                    || self.force
-                    || !app["container"]["docker"]["pullConfig"].is_null()
-                    || input.survey.deployed.values().any(|old| image(old) == name);
+            for (result, image) in requests.join_all().await {
+                let (input, name) = (&mut self.pasted.input, image.name.as_str());
+                let may_continue = self.is_preview || self.force || image.is_deployed;
                 let why = match result {
                     Ok(Some(facts)) => {
                         input.images.insert(name.into(), facts);
@@ -183,7 +171,7 @@ impl Submission<'_> {
                     Err(Fault::Problem(it)) if it.status == 409 => {
                         return Err(conflict(
                             it.detail,
-                            "correct its name or the agents' credentials, or select “Force”",
+                            "correct its name, its pull secret or the agents' credentials, or select “Force”",
                         ));
                     }
                     Err(other) => return Err(other),
@@ -257,7 +245,7 @@ impl Submission<'_> {
                 .collect(),
             adopt: project.adopt.clone(),
         };
-        let target = format!("/projects{}::storage?force={}", project.group, self.force);
+        let target = format!("/projects{}::storage?force={}{}", project.group, self.force, project.planned());
         let plan: StoragePlan = post(self.call, &target, json!(request)).await?;
         if let Some(id) = plan.suspend.first() {
             return Err(

@@ -58,7 +58,8 @@ pub(super) async fn page(
     let check = if is_checked { Some(test(web, connection, &name).await?) } else { None };
     let roles = Vec::from_iter(details.network.roles.iter().filter_map(|role| Role::new(role).ok()));
     let may_act = connection.sight().check_network(&roles).is_ok();
-    Ok(html::network(&Frame { may_act, ..frame }, &details, check.as_ref()))
+    let users = super::service_pages::used_by(web, connection, "networks").await.remove(&name);
+    Ok(html::network(&Frame { may_act, ..frame }, &details, check.as_ref(), &users.unwrap_or_default()))
 }
 
 fn matching(registry: &Seen, q: &str) -> Vec<NamedNetwork> {

@@ -372,7 +372,11 @@ pub(super) async fn render(
             })
             .await
         }
-        ["volumes", name @ ..] => Ok(volumes::page(frame, &view, &name.join("/"), &given("agent"))?),
+        ["volumes", name @ ..] => {
+            let name = name.join("/");
+            let users = super::service_pages::used_by(web, connection, "volumes").await.remove(&name);
+            Ok(volumes::page(frame, &view, &name, &given("agent"), &users.unwrap_or_default())?)
+        }
         ["roles"] => {
             let may_act = view.registry.sight().may(Action::ChangeRoles, Object::Cluster);
             let (frame, edited) =

@@ -26,6 +26,8 @@ async fn render(web: &Web, connection: &Connection, frame: Frame, mut data: Secr
     let may_act = !frame.user.is_empty() && connection.may(Action::ChangeSecret, Object::Any).is_ok();
     if may_act {
         data.secrets = list(web, connection).await?;
+        let mut users = super::service_pages::used_by(web, connection, "secrets").await;
+        data.secrets.iter_mut().for_each(|it| it.used_by = users.remove(&it.name).unwrap_or_default());
     }
     Ok(html::secrets(&Frame { may_act, ..frame }, &data))
 }
@@ -39,6 +41,7 @@ async fn list(web: &Web, connection: &Connection) -> Result<Vec<Secret>, Fault> 
             name: format!("{}/{}", it.role, it.name),
             version: it.version,
             changed_ms: it.changed_ms,
+            used_by: Vec::new(),
         })
         .collect())
 }

@@ -124,6 +124,12 @@ pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
     Ok(background::run(move || reply.parse()).await??)
 }
 
+/// The users of all `secrets`, `networks` or `volumes`, by name. Their pages must also work without `proffer-services`.
+pub(super) async fn used_by(web: &Web, connection: &Connection, kind: &str) -> BTreeMap<String, Vec<String>> {
+    let all: Result<Value, _> = Box::pin(get(web, connection, &format!("/used-by/{kind}"))).await;
+    serde_json::from_value(all.unwrap_or_default()["used_by"].clone()).unwrap_or_default()
+}
+
 /// The path of a service in the API.
 pub(super) fn api_path(id: &str) -> Result<String, Problem> {
     // `::` would start the name of an action.

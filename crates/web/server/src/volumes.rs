@@ -195,9 +195,19 @@ fn find<'a>(view: &'a View, name: &str, agent: &str) -> Result<&'a PersistentVol
 }
 
 /// `/ui/volumes/ROLE/NAME`.
-pub(super) fn page(frame: Frame, view: &View, name: &str, agent: &str) -> Result<html::Page, Problem> {
+pub(super) fn page(
+    frame: Frame,
+    view: &View,
+    name: &str,
+    agent: &str,
+    used_by: &[String],
+) -> Result<html::Page, Problem> {
     let volume = record(view, find(view, name, agent)?);
-    Ok(html::volume(&Frame { may_act: may_change(view.registry.sight(), &volume.role), ..frame }, &volume))
+    Ok(html::volume(
+        &Frame { may_act: may_change(view.registry.sight(), &volume.role), ..frame },
+        &volume,
+        used_by,
+    ))
 }
 
 /// Performs the action of a form below `/ui/volumes`, whose further segments are `path`. Returns the page to show next.

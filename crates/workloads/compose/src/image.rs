@@ -1,14 +1,52 @@
 //! What a service gets from its image: anonymous volumes and a health check.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use proffer_marathon::project::ImageFacts;
+use proffer_marathon::project::{ImageFacts, Survey};
 use proffer_marathon::{App, PathId, Spec, labels, parse_app};
 use serde_json::{Value, json};
 
 use crate::field::{Field, scalar};
 use crate::project::Context;
 use crate::storage::resolve;
+
+/// An image whose configuration a project needs.
+#[derive(Clone, Debug)]
+pub struct WantedImage {
+    pub name: String,
+    /// An app that runs it: one with a pull secret, if there is any.
+    pub app: Value,
+    /// That secret's name, if the project stores it itself.
+    pub own_secret: Option<String>,
+    /// Whether all its apps already run it. They then keep their volumes even if it cannot be read.
+    pub is_deployed: bool,
+}
+
+impl crate::Project {
+    pub fn images(&self, survey: &Survey) -> Vec<WantedImage> {
+        let docker = |app: &Value, key: &str| app["container"]["docker"][key].clone();
+        let mut users = BTreeMap::<String, Vec<&Value>>::new();
+        for app in self.apps() {
+            users.entry(docker(app, "image").as_str().unwrap_or_default().into()).or_default().push(app);
+        }
+        let wanted = |(name, apps): (String, Vec<&Value>)| {
+            let app = *apps.iter().find(|it| !docker(it, "pullConfig").is_null()).unwrap_or(&apps[0]);
+            let source =
+                docker(app, "pullConfig")["secret"].as_str().map(|key| &app["secrets"][key]["source"]);
+            let is_source = |name: &&String| {
+                source.is_some_and(|it| it == *name || *it == format!("{}/{name}", self.role()))
+            };
+            let runs = |app: &&Value| {
+                survey.deployed.values().any(|old| old["id"] == app["id"] && docker(old, "image") == name)
+            };
+            let (own_secret, is_deployed) =
+                (self.secrets.keys().find(is_source).cloned(), apps.iter().all(runs));
+            WantedImage { name, app: app.clone(), own_secret, is_deployed }
+        };
+        users.into_iter().map(wanted).collect()
+    }
+}
 
 /// Gives each `healthcheck` the settings of its image that it does not state.
 pub(crate) fn inherit_health_checks(project: &mut Value, input: &crate::Input) {

@@ -32,6 +32,7 @@ use proffer_marathon::project::{ImageFacts, Survey};
 use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
+pub use image::WantedImage;
 pub use pasted::Pasted;
 pub use placement::{Placement, Site, Unplaced};
 pub use proffer_marathon::project::Step;
@@ -178,6 +179,13 @@ impl Project {
             Step::Run(job) => is_wanted(job),
         };
         self.steps.iter().position(has)
+    }
+
+    /// The query that tells a dry run what the client creates before it deploys the project.
+    pub fn planned(&self) -> String {
+        let secrets = self.secrets.keys().map(|name| format!("&secret={}/{name}", self.role()));
+        let volumes = self.volumes.keys().map(|name| format!("&volume={}/{name}", self.role()));
+        secrets.chain(volumes).chain(["&planned".into()]).collect()
     }
 
     /// The group with all its apps.

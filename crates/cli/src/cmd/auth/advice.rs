@@ -49,7 +49,7 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Permission, Subtree)> {
         Verb::Auth(AuthVerb::Token(TokenVerb::Create(args))) => {
             args.grant.iter().map(|grant| to_grant(grant, &args.as_user)).collect()
         }
-        Verb::Secret(SecretVerb::Put { secret } | SecretVerb::Delete { secret }) => {
+        Verb::Secret(SecretVerb::Put { secret } | SecretVerb::Delete { secret, .. }) => {
             vec![(Permission::ChangeSecret, Subtree::Below(secret.role.clone()))]
         }
         Verb::Run(args) => {

@@ -43,16 +43,20 @@ pub(crate) fn all(
     [
         ("networks", pages::networks(frame, std::slice::from_ref(&details.network), &details.network.name)),
         ("networks-none", pages::networks(frame, &[], "")),
-        ("network", pages::network(frame, details, Some(check))),
+        ("network", pages::network(frame, details, Some(check), &["job eng.nightly".into()])),
     ]
 }
 
 #[test]
 fn a_networks_actions_need_the_permission() {
     for may_act in [true, false] {
-        let html =
-            pages::network(&Frame { may_act, ..crate::data::Data::default().frame }, &sample(None).0, None)
-                .html;
+        let html = pages::network(
+            &Frame { may_act, ..crate::data::Data::default().frame },
+            &sample(None).0,
+            None,
+            &[],
+        )
+        .html;
         for part in ["/prod/shop/allow", "/prod/shop/remove", "value=\"nodes 80/tcp\""] {
             assert_eq!(html.contains(part), may_act, "{part}");
         }

@@ -90,7 +90,7 @@ pub(crate) fn all(frame: &Frame, list: &Volumes) -> Vec<(&'static str, Page)> {
     let lists = [("volumes", pages::volumes(frame, list)), ("volumes-none", pages::volumes(frame, &none))];
     names
         .into_iter()
-        .zip(list.volumes.iter().map(|volume| pages::volume(frame, volume)))
+        .zip(list.volumes.iter().map(|volume| pages::volume(frame, volume, &[])))
         .chain(lists)
         .collect()
 }
@@ -140,7 +140,8 @@ fn groups_select_by_state() {
 #[test]
 fn only_possible_actions_are_offered() {
     let mut data = Data::default();
-    let actions = |data: &Data, at: usize| dialogs(&pages::volume(&data.frame, &data.volumes.volumes[at]));
+    let actions =
+        |data: &Data, at: usize| dialogs(&pages::volume(&data.frame, &data.volumes.volumes[at], &[]));
     assert_eq!(actions(&data, 0), ["grow"], "in use");
     assert_eq!(actions(&data, 1), ["grow", "destroy"]);
     assert_eq!(actions(&data, 2), ["adopt", "destroy"]);
@@ -157,7 +158,7 @@ fn only_possible_actions_are_offered() {
 #[test]
 fn a_size_that_is_not_enforced_is_said() {
     let mut data = Data::default();
-    let page = |data: &Data, at: usize| pages::volume(&data.frame, &data.volumes.volumes[at]).html;
+    let page = |data: &Data, at: usize| pages::volume(&data.frame, &data.volumes.volumes[at], &[]).html;
     assert!(page(&data, 1).contains("Not enforced") && !page(&data, 0).contains("Not enforced"));
     assert!(
         !page(&data, 0).contains("class=\"banner warn\"") && page(&data, 3).contains("cannot find the data")

@@ -170,9 +170,14 @@ impl<'a> Apply<'a> {
         let mut plan = Plan { dry_run: self.args.dry_run, ..Plan::default() };
         // Even without jobs, because an older daemon would restart services for their set's label.
         let jobs = Value::from_iter(self.input.jobs.iter().map(|(_, job)| job.clone())).to_string();
-        let answer: Value = api::call(self.cluster, request("POST", "dry-run/PUT/jobs").with_json(jobs))
-            .await
-            .map_err(|it| {
+        let mut route = "dry-run/PUT/jobs?planned".to_owned();
+        for (_, project) in &self.input.projects {
+            route.extend(
+                project.network.iter().map(|name| format!("&network={name}")).chain([project.planned()]),
+            );
+        }
+        let answer: Value =
+            api::call(self.cluster, request("POST", &route).with_json(jobs)).await.map_err(|it| {
                 if it.code == Code::NotFound {
                     it.next("`proffer apply` needs proffer-services of release 0.5")
                 } else {
@@ -190,6 +195,7 @@ impl<'a> Apply<'a> {
                 .await?;
             by_projects.extend(api::items::<String>(done.record.clone(), "removed")?);
             query.extend(project.network.iter().map(|name| format!("&network={name}")));
+            query += &done.planned;
             all.push(done.definition);
             plan.projects.push(done.record);
         }

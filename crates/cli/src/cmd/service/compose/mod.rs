@@ -56,6 +56,8 @@ pub(super) struct Done {
     pub(super) text: String,
     /// The group as it is sent to the daemon.
     pub(super) definition: Value,
+    /// See [`Project::planned`].
+    pub(super) planned: String,
     pub(super) result: Result<u8, Failure>,
 }
 
@@ -102,10 +104,14 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
         orphans.warn();
     }
     // Whatever the cluster refuses must be known before the first step.
-    let mut planned =
-        preview(cluster, project.definition().to_string().into_bytes(), change, &(orphans.query() + &query))
-            .await
-            .map_err(advise)?;
+    let mut planned = preview(
+        cluster,
+        project.definition().to_string().into_bytes(),
+        change,
+        &(orphans.query() + &query + &project.planned()),
+    )
+    .await
+    .map_err(advise)?;
     // The command creates the project's network itself.
     let advice = project.network.as_ref().map(|name| format!("proffer network create {name} "));
     for warning in
@@ -206,7 +212,14 @@ async fn report(
         )
         .next("correct the cause in the warnings above, and add the project again")),
     };
-    Ok(Done { changed: Some(all), record, text, definition: project.definition(), result })
+    Ok(Done {
+        changed: Some(all),
+        record,
+        text,
+        definition: project.definition(),
+        planned: project.planned(),
+        result,
+    })
 }
 
 const INCOMPLETE: &str = "the rest of the project was not deployed; adding it again continues";
@@ -261,7 +274,14 @@ fn dry_run(project: &Project, planned: Preview, removed: &[String], storage: &[S
     let mut record = json!(planned);
     (record["secrets"], record["jobs"], record["removed"]) = (json!(secrets), json!(jobs), json!(removed));
     record["storage"] = json!(storage);
-    Done { changed: None, record, text, definition: project.definition(), result: Ok(0) }
+    Done {
+        changed: None,
+        record,
+        text,
+        definition: project.definition(),
+        planned: project.planned(),
+        result: Ok(0),
+    }
 }
 
 /// Where the project's ports are reached, once the proxies have reported. Adds what keeps them from working.

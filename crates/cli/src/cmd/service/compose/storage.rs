@@ -177,7 +177,8 @@ impl<'a> Storage<'a> {
         let has_mounts = body.contains(labels::VOLUME);
         let plan = match api::call(
             cluster,
-            request("POST", &format!("{route}?force={}", args.change.force)).with_json(body),
+            request("POST", &format!("{route}?force={}{}", args.change.force, project.planned()))
+                .with_json(body),
         )
         .await
         {

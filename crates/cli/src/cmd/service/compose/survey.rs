@@ -1,15 +1,13 @@
 //! Completes a project's input with what only the cluster knows: its volumes, and what its images declare.
 
-use std::collections::BTreeMap;
-
 use futures_util::{StreamExt, stream};
-use proffer_compose::Project;
+use proffer_compose::{Project, WantedImage};
 use proffer_marathon::labels;
 use proffer_marathon::project::ImageFacts;
-use serde_json::Value;
 
 use super::files::Files;
 use super::orphans::call;
+use super::shared;
 use crate::args::service::AddArgs;
 use crate::cmd::Cluster;
 use crate::cmd::service::api::{self, request};
@@ -18,10 +16,6 @@ use crate::render::tell;
 use crate::render::text::clean;
 
 const IMAGES_AT_ONCE: usize = 4;
-
-fn image(app: &Value) -> &str {
-    app["container"]["docker"]["image"].as_str().unwrap_or_default()
-}
 
 /// A daemon of release 0.4 has no rollouts, and would ignore the isolation of networks.
 fn require_old_features(project: &Project) -> Result<(), Failure> {
@@ -58,27 +52,42 @@ pub(super) async fn complete(
     };
     input.survey = survey;
 
-    let apps = BTreeMap::from_iter(draft.apps().map(|app| (image(app), app)));
-    let calls = stream::iter(apps.values()).map(|app| {
-        api::call::<Option<ImageFacts>>(
-            cluster,
-            request("POST", &format!("{route}::image")).with_json(app.to_string()),
-        )
-    });
-    let mut results = Box::pin(calls.buffered(IMAGES_AT_ONCE).zip(stream::iter(&apps)));
-    while let Some((result, (name, app))) = results.next().await {
-        // Only a task can use a pull secret.
-        let may_continue = args.dry_run
-            || args.change.force
-            || !app["container"]["docker"]["pullConfig"].is_null()
-            || input.survey.deployed.values().any(|old| image(old) == *name);
+    const ADVICE: &str = "correct its name, its pull secret or the agents' credentials; --force deploys it without the volumes that the image declares";
+    let images = draft.images(&input.survey);
+    let inspect = |it: &WantedImage| {
+        let request = request("POST", &format!("{route}::image")).with_json(it.app.to_string());
+        Box::pin(api::call::<Option<ImageFacts>>(cluster, request))
+    };
+    let results: Vec<_> = stream::iter(&images).map(inspect).buffered(IMAGES_AT_ONCE).collect().await;
+    for (image, mut result) in images.iter().zip(results) {
+        let is_unreadable = result.as_ref().is_err_and(|it| it.code == Code::Conflict);
+        // Agents get only stored secrets, so this one cannot wait for the rest of the project.
+        if let Some(secret) = image.own_secret.as_ref().filter(|_| is_unreadable && !args.dry_run) {
+            let mut only = draft.clone();
+            only.secrets.retain(|name, _| name == secret);
+            shared::check(cluster, draft).await?;
+            shared::check_identity(cluster, draft, &input.survey, args.change.force).await?;
+            shared::store_identity(cluster, draft).await?;
+            super::store_secrets(cluster, &only).await?;
+            result = inspect(image).await;
+        }
         let why = match result {
-Ok(Some(facts)) => { input.images.insert((*name).into(), facts); continue; }
-Ok(None) => format!("no agent can inspect the image {} yet", clean(name)),
-Err(failure) if failure.code != Code::Conflict => return Err(failure),
-Err(failure) if may_continue => failure.what,
-Err(failure) => return Err(failure.next("correct its name or the agents' credentials; --force deploys it without the volumes that the image declares")),
-};
+            Ok(Some(facts)) => {
+                input.images.insert(image.name.clone(), facts);
+                continue;
+            }
+            Ok(None) => format!("no agent can inspect the image {} yet", clean(&image.name)),
+            Err(failure) if failure.code != Code::Conflict => return Err(failure),
+            Err(_) if args.dry_run && image.own_secret.is_some() => {
+                tell!(
+                    "proffer: warning: the image {} is read only once its pull secret is stored",
+                    clean(&image.name)
+                );
+                continue;
+            }
+            Err(failure) if args.dry_run || args.change.force || image.is_deployed => failure.what,
+            Err(failure) => return Err(failure.next(ADVICE)),
+        };
         tell!("proffer: warning: {why}; its HEALTHCHECK is not run, and new VOLUME paths are not kept");
     }
     Ok(())
