@@ -16,8 +16,8 @@ use crate::make::News;
 pub(crate) use disks::{offered, parse_disks};
 pub use proffer_disks::volumes::{ExtraDisk, Store};
 
-/// How often the disks are scanned, and failed steps retried.
-pub(crate) const SCAN_PERIOD: Duration = Duration::from_secs(10);
+/// How often the disks are scanned, and failed steps retried. Packages rely on it to find a full disk.
+pub(crate) const SCAN_PERIOD: Duration = Duration::from_secs(5);
 /// The pause between two measurements is at least this long, and a multiple of the time that the last one took.
 const MEASURE_PAUSE: Duration = Duration::from_secs(5);
 const MEASURE_PAUSE_FACTOR: u32 = 20;

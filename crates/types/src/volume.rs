@@ -266,8 +266,21 @@ pub struct VolumeReport {
     pub used_bytes: Option<u64>,
     /// Whether the file system enforces its size.
     pub enforced: bool,
-    /// Why it is not ready, for people.
+    /// Why it is not ready, or that it [is full](is_full).
     pub problem: String,
+}
+
+/// Agents of all releases use these words, and `proffer-services` acts on them.
+const FULL: &str = " is full: ";
+
+/// The problem of a volume or an agent that has no room for writes.
+pub fn full(what: &str, lack: &str) -> String {
+    format!("{what}{FULL}{lack}")
+}
+
+/// Whether the problem of a volume or an agent comes from [`full`].
+pub fn is_full(problem: &str) -> bool {
+    problem.contains(FULL)
 }
 
 #[cfg(test)]

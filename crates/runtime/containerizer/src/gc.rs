@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use proffer_disks::quota::remove_tree;
+pub use proffer_disks::space::lack_of_room;
 use proffer_types::LaunchId;
 
 use crate::GcPolicy;
@@ -70,23 +71,6 @@ pub fn make_room(work: &Path) {
     if lack_of_room(work).is_some() {
         collect(work, GcPolicy::default());
     }
-}
-
-/// Whether too little is free for containers to be started: less than a twentieth of a small file system, or than what
-/// a few tasks need of a large one. Says what is missing. File systems that do not count inodes say that they have
-/// none.
-pub fn lack_of_room(dir: &Path) -> Option<String> {
-    let fs = rustix::fs::statvfs(dir).ok()?;
-    let bytes_min = (fs.f_blocks.saturating_mul(fs.f_frsize) / 20).clamp(256 << 10, 64 << 20);
-    let inodes_min = (fs.f_files / 20).clamp(8, 1024);
-    let what = if fs.f_blocks > 0 && fs.f_bavail.saturating_mul(fs.f_frsize) < bytes_min {
-        format!("less than {} is free", proffer_types::resources::bytes(bytes_min))
-    } else if fs.f_files > 0 && fs.f_favail < inodes_min {
-        format!("fewer than {inodes_min} inodes are free")
-    } else {
-        return None;
-    };
-    Some(format!("the file system of {} is full: {what}", dir.display()))
 }
 
 fn remove(work: &Path, launch: LaunchId) -> io::Result<()> {

@@ -26,6 +26,8 @@ pub struct Inventory {
     pub disks: BTreeMap<String, Option<String>>,
     /// Directories of volumes that are not intact, by name, with the reason.
     pub damaged: BTreeMap<String, String>,
+    /// Directories of volumes that have no room for writes, by name, with the reason.
+    pub full: BTreeMap<String, String>,
     /// Directories of volumes whose data was deleted by hand.
     pub emptied: Vec<String>,
     /// The steps of the job that failed, with the reason.
@@ -134,7 +136,10 @@ impl Inventory {
             (VolumeGoal::Destroy, _) => {
                 Some(unavailable.map_or((Deleted, String::new()), |why| (Failed, why)))
             }
-            (_, true) => Some((Ready, failure.unwrap_or_default())),
+            (_, true) => {
+                let full = self.full.get(&directory_name(info)).cloned();
+                Some((Ready, Vec::from_iter(full.into_iter().chain(failure)).join("; ")))
+            }
             (VolumeGoal::Create, false) => self.obstacle(info).or(failure).map(|why| (Failed, why)),
             (VolumeGoal::Restore, false) => {
                 let advice =

@@ -10,6 +10,7 @@ use crate::quota::Quotas;
 use proffer_types::volume::VolumeInfo;
 use rustix::fs::{Mode, OFlags};
 
+use crate::space::{lack_of_quota, lack_of_room};
 use crate::volumes::disk::{DATA, Disk, GONE, NEW, at};
 use crate::volumes::{
     Error, ExtraDisk, Held, Inventory, Job, Step, directory_name, key, parse_directory_name,
@@ -170,7 +171,7 @@ fn scan(
 ) -> Result<(), Error> {
     let entries = disk.entries()?;
     let quotas = if entries.is_empty() { None } else { disk.quotas().ok().flatten() };
-    let mut keys = Vec::new();
+    let (mut keys, lack) = (Vec::new(), lack_of_room(&disk.dir));
     for directory in entries {
         let Some((_, key)) = parse_directory_name(&directory) else { continue };
         keys.push(key);
@@ -187,6 +188,8 @@ fn scan(
                     before.remove(&directory).unwrap_or_else(|| discover(&info, data, quotas.as_ref()));
                 let counted = quotas.as_ref().filter(|_| found.enforced).and_then(|quotas| quotas.usage(key));
                 let (used_bytes, enforced) = (counted.or(found.measured), counted.is_some());
+                let lack = lack.clone().or_else(|| lack_of_quota(&found.data, info.bytes, counted?));
+                inventory.full.extend(lack.map(|why| (directory.clone(), why)));
                 inventory.held.push(Held { info, used_bytes, enforced });
                 known.insert(directory, found);
             }

@@ -78,6 +78,19 @@ fn a_creation_on_a_full_disk_leaves_nothing_and_is_retried() {
 }
 
 #[test]
+fn a_volume_on_a_full_disk_is_reported_and_stays_usable() {
+    with_disk("mount -t tmpfs -o size=1m none fast", |work, disks, pg| {
+        let mut agent = Agent::start(work, disks);
+        agent.tell(&[(&pg, Create)]);
+        for (command, is_full) in [("! cat /dev/zero > fast/filler", true), ("rm fast/filler", false)] {
+            assert!(sh(work, command));
+            assert_eq!((agent.tick(), agent.access(&pg)), (vec![(1, Ready)], Access::Ready));
+            assert_eq!(proffer_types::volume::is_full(&agent.reported[0].problem), is_full);
+        }
+    });
+}
+
+#[test]
 fn what_is_mounted_in_a_volume_is_not_deleted() {
     with_disk("mount -t tmpfs none fast", |work, disks, pg| {
         let mut agent = Agent::start(work, disks);
@@ -124,7 +137,11 @@ fn limits(make: &str) {
         assert_eq!(agent.tell(&[(&larger, Keep)]), [(1, Ready)]);
         let report = &agent.reported[0];
         assert!(report.enforced && report.used_bytes >= Some(2 << 20), "{report:?}");
+        assert_eq!(report.problem, "");
         assert!(writes(&data, "c", 16) && !writes(&data, "d", 16));
+        assert!(sh(work, "sync -f fast"));
+        agent.tick();
+        assert!(agent.reported[0].problem.starts_with("the volume is full"), "{:?}", agent.reported);
         assert_eq!(agent.tell(&[(&larger, Destroy)]), [(1, Deleted)]);
         assert_eq!(names(&work.join("fast/proffer-volumes")), [".quotas"]);
     });
