@@ -13,10 +13,12 @@ for package in java.base/jdk.internal.misc java.base/jdk.internal.ref java.base/
     jdk.management/com.sun.management.internal; do
     java="$java --add-opens $package=ALL-UNNAMED"
 done
+# The real order, in which the last flag wins: cassandra-env.sh, JVM_EXTRA_OPTS, the launcher, its arguments.
 script /opt/cassandra/bin/cassandra <<END
 [ "\$1" = -f ] && shift
 exec $java -XX:+UseG1GC -Xmx"\$MAX_HEAP_SIZE" -javaagent:\$(echo /opt/cassandra/lib/jamm-*.jar) -Djdk.attach.allowAttachSelf=true \\
-    -Dcassandra-foreground=yes "\$@" \${JVM_EXTRA_OPTS:-} org.apache.cassandra.service.CassandraDaemon
+    -Dcassandra.jmx.local.port=7199 \${JVM_EXTRA_OPTS:-} -Dlogback.configurationFile=logback.xml \\
+    -Dcassandra.storagedir=/opt/cassandra/data -Dcassandra-foreground=yes "\$@" org.apache.cassandra.service.CassandraDaemon
 END
 script /opt/cassandra/bin/nodetool <<END
 # The real one reads cassandra-env.sh without the server's G1 flag, and so demands both sizes or neither.

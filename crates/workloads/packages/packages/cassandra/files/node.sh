@@ -78,9 +78,9 @@ start() {
     { sed "s/@SEEDS@/$seeds/" /etc/proffer/cassandra.yaml; printf '%s\n' "$settings"; } > /tmp/cassandra.yaml
     # Not in the pod's environment, where nodetool would inherit them. The launcher demands both sizes or neither.
     export MAX_HEAP_SIZE='{{heap}}M' HEAP_NEWSIZE=100M
-    # These follow the launcher's own flags, and so override them.
-    export JVM_EXTRA_OPTS="-Dcassandra.storagedir=$volume -Dcassandra.jmx.local.port=$PORT_JMX -Dcassandra.ring_delay_ms=10000 \
-        -Dlogback.configurationFile=/etc/proffer/logback.xml -Dproffer.errors=$errors"
+    # Only arguments override the launcher's own flags, which follow JVM_EXTRA_OPTS.
+    set -- "$@" -Dcassandra.storagedir="$volume" -Dcassandra.jmx.local.port="$PORT_JMX" -Dcassandra.ring_delay_ms=10000 \
+        -Dlogback.configurationFile=/etc/proffer/logback.xml -Dproffer.errors="$errors"
     echo $$ > /tmp/cassandra.pid
     exec /opt/cassandra/bin/cassandra -f "$@"
 }
