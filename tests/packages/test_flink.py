@@ -19,6 +19,12 @@ with Cluster() as cluster:
     (job,) = json.loads(get(f"{api}/jobs/overview"))["jobs"]
     assert [vertex["parallelism"] for vertex in json.loads(get(f"{api}/jobs/{job['jid']}"))["vertices"][:2]] == [2, 2]
 
+    for command in ("upgrade flink --set=jobmanager.mem=1100", "pod flink restart jobmanager 0", "uninstall flink"):
+        refused = cluster.call("package", *command.split())
+        assert refused.returncode == 2 and "loses all running jobs" in refused.stderr, refused
+    assert "loses all running jobs" in cluster.call("agent", "drain", cluster.pod("flink", "jobmanager-0")["host"]).stderr
+    assert cluster.pod("flink", "jobmanager-0")["task"] == task
+
     cluster.kill("flink", "jobmanager-0")
     cluster.kill("flink", "taskmanager-0")
     cluster.settle("flink")

@@ -52,4 +52,5 @@ with Cluster() as cluster:
     cluster.kill("grafana", "server-0")
     cluster.settle("grafana")
     assert cluster.run("grafana", "password") == password
+    assert "would stop grafana" in cluster.call("package", "uninstall", "influxdb").stderr
     cluster.uninstall("grafana", "influxdb")

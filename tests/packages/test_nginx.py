@@ -11,7 +11,8 @@ with Cluster() as cluster:
     cluster.answered("nginx")
 
     untouched = cluster.pod("nginx", "server-1")["task"]
-    assert cluster.call("package", "upgrade", "nginx", "--set=image=nginx:absent").returncode == 1
+    assert cluster.call("package", "upgrade", "nginx", "--set=image=nginx:absent").returncode == 2
+    assert cluster.call("package", "upgrade", "nginx", "--set=image=nginx:absent", "--force").returncode == 1
     assert get(f"http://{second}/") == PAGE
     cluster.run("package", "rollback", "nginx")
     assert get(f"http://{first}/") == PAGE and cluster.pod("nginx", "server-1")["task"] == untouched

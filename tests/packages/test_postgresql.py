@@ -1,4 +1,4 @@
-"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, moves, restore, upgrade or nightly."""
+"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, moves, restore, upgrade, nightly or full."""
 
 import json
 import os
@@ -6,6 +6,8 @@ import signal
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from cluster import PROFFER, Cluster, until
@@ -279,12 +281,16 @@ def updates(cluster: Cluster) -> None:
         ('settings=["work_mem=16mb"]', "work_mem"),
         ('settings=["shared_preload_libraries=absent"]', "server-1 did not start"),
         ('settings=["session_preload_libraries=absent"]', "could not access"),
-        ("image=postgres:17", "dump"),
     ]:
         failed = cluster.call("package", "upgrade", db.name, "--keep-version", f"--set={option}")
         assert failed.returncode == 1 and cause in failed.stderr.partition("rolled back")[2], failed
         db.check()
         assert db.task("server-0") == task
+    # The test registry lacks this image, so the command may report the failed pull before the rollback.
+    assert cluster.call("package", "upgrade", db.name, "--keep-version", "--force", "--set=image=postgres:17").returncode == 1
+    until("the rollback", lambda: "dump" in cluster.call("package", "show", db.name).stdout.partition("rolled back")[2])
+    db.check()
+    assert db.task("server-0") == task
 
     print("An update keeps unlogged tables and slots, and a switchover keeps ALTER SYSTEM.")
     db.sql("create unlogged table notes as select 1", "select pg_create_physical_replication_slot('cdc')")
@@ -392,12 +398,83 @@ def nightly(cluster: Cluster) -> None:
     cluster.uninstall(db.name, copy.name)
 
 
-PARTS = {part.__name__: part for part in (failover, absence, alone, updates, moves, restore, upgrade, nightly)}
-with tempfile.TemporaryDirectory(dir="/opt") as backups:
-    subprocess.check_call(["mount", "-t", "tmpfs", "-o", "nosuid,size=16m", "proffer-test", backups])
-    try:
+def full(cluster: Cluster) -> None:
+    db = Postgres(cluster)
+    cluster.install(SOURCE, "disk=400", "servers=2")
+    db.check()
+
+    def junk(pod: str) -> Path:
+        return next(cluster.dir.glob(f"cluster/agent-*/**/volumes/{pod}*/data")) / "junk"
+
+    def fill(pod: str) -> None:
+        db.shell(pod, 'cat /dev/zero > "$PGDATA/../junk" || sync -f "$PGDATA"')
+
+    def leads(pod: str) -> None:
+        until(f"{pod} to lead", lambda: cluster.pod(db.name, pod)["leads"])
+        db.sql("insert into commits default values")
+        db.commits += 1
+
+    def is_reported(pod: str) -> bool:
+        return f"{pod}: it has no room" in cluster.call("status").stdout
+
+    def free(pod: str) -> None:
+        junk(pod).unlink()
+        until("room", lambda: not is_reported(pod))
+        db.check()
+
+    print("A primary with a full volume hands over, and rejoins once it has room.")
+    fill("server-0")
+    leads("server-1")
+    free("server-0")
+
+    print("A full standby does not stop writes, and is not promoted.")
+    fill("server-0")
+    until("the report", lambda: is_reported("server-0"))
+    assert cluster.call(db.name, "switchover", "0").returncode == 6
+    db.sql("create table birds as select repeat('x', 900) from generate_series(1, 40000)")
+    leads("server-1")
+    free("server-0")
+
+    print("A switchover works before the agent has reported the full volume.")
+    fill("server-1")
+    cluster.call(db.name, "switchover", "0", "--timeout=1s")
+    leads("server-0")
+    free("server-1")
+
+    print("Larger volumes help if both are full.")
+    fill("server-1")
+    fill("server-0")
+    until("the reports", lambda: is_reported("server-0") and is_reported("server-1"))
+    db.set("disk=600")
+    db.check()
+    cluster.uninstall(db.name)
+
+
+@contextmanager
+def mounted(*source: str) -> Iterator[str]:
+    with tempfile.TemporaryDirectory(dir="/opt", prefix="proffer-") as point:
+        subprocess.check_call(["mount", *source, point])
+        try:
+            yield point
+        finally:
+            subprocess.check_call(["umount", "--lazy", point])
+
+
+PARTS = {part.__name__: part for part in (failover, absence, alone, updates, moves, restore, upgrade, nightly, full)}
+CHOSEN = [PARTS[name] for name in sys.argv[3:] or PARTS]
+if CHOSEN != [full]:
+    with mounted("-t", "tmpfs", "-o", "nosuid,size=16m", "proffer-test") as backups:
         with Cluster(agent_flags=[f"--role-shared-dirs=jobs={backups}"]) as secured:
-            for chosen in sys.argv[3:] or PARTS:
-                PARTS[chosen](secured)
-    finally:
-        subprocess.check_call(["umount", "--lazy", backups])
+            for chosen in CHOSEN:
+                if chosen is not full:
+                    chosen(secured)
+if full in CHOSEN:
+    # Only a file system with quotas enforces the size of a volume.
+    with tempfile.NamedTemporaryFile(prefix="proffer-") as image:
+        image.truncate(16 << 30)
+        subprocess.check_call(["mkfs.btrfs", "-q", image.name])
+        with mounted("-o", "loop", image.name) as disk:
+            subprocess.check_call(["btrfs", "quota", "enable", disk])
+            tempfile.tempdir = disk
+            with Cluster() as limited:
+                full(limited)

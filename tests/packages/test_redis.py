@@ -31,7 +31,7 @@ with Cluster() as cluster:
     cluster.settle("redis")
     assert cluster.run("redis", "cli", "GET", "bird") == "a 'canary'\n"
 
-    broken = cluster.call("package", "upgrade", "redis", "--set=image=redis:absent")
+    broken = cluster.call("package", "upgrade", "redis", "--set=image=redis:absent", "--force")
     assert broken.returncode == 1 and "redis:absent" in broken.stderr and "package rollback" in broken.stderr, broken
     cluster.run("package", "rollback", "redis")
     assert cluster.addresses("redis", "redis") == address

@@ -2,23 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use proffer_client::rows::AgentRow;
+use proffer_client::rows::{AgentRow, TaskFilter};
 use proffer_client::volumes::{Reservation, Volume, VolumeFilter, VolumeMove};
-use proffer_client::{AdminClient, admin};
-use proffer_cluster::{Agent, Cluster, Holder, VolumeState, pools};
+use proffer_client::{AdminClient, RefusedKind, admin};
+use proffer_cluster::{Agent, Cluster, DrainStage, Holder, VolumeState, pools};
+use proffer_packages::plan::TaskName;
 use proffer_types::agent::Contact;
 use proffer_types::resources::milli;
+use proffer_types::settings::{Defaults, Name};
 use proffer_types::states::{MaintenanceState, Reachability};
-use proffer_types::{AgentId, AttributeValue, Quantities, Resources, Role, legacy, volume};
+use proffer_types::{AgentId, AttributeValue, Quantities, Resources, Role, TaskState, legacy, volume};
 use proffer_wire::from_proto::reserved_amounts;
 
 /// The cluster, and the volumes with their labels.
 pub(crate) async fn list(admin: &AdminClient) -> Result<(Cluster, Vec<Volume>), admin::Error> {
     let all = VolumeFilter::default();
-    let (agents, reservations, volumes) = tokio::try_join!(
+    let (agents, reservations, volumes, defaults) = tokio::try_join!(
         admin.agents_with_contact(),
         admin.reservations(&all),
-        admin.volumes_with_moves(&all)
+        admin.volumes_with_moves(&all),
+        defaults(admin)
     )?;
     let (volumes, modeled): (Vec<_>, Vec<_>) = volumes
         .into_iter()
@@ -32,11 +35,42 @@ pub(crate) async fn list(admin: &AdminClient) -> Result<(Cluster, Vec<Volume>), 
         claims.entry(reservation.agent_id).or_default().0.push(reservation);
     }
     volumes.iter().for_each(|volume| claims.entry(volume.agent_id).or_default().1.push(volume));
+    let stages = futures_util::future::join_all(
+        agents.iter().filter(|(row, _)| row.drain.is_some()).map(|(row, _)| drain_stage(admin, row)),
+    );
+    let stages = BTreeMap::from_iter(stages.await.into_iter().flatten());
     let agents = agents.into_iter().map(|(row, contact)| {
         let (reservations, volumes) = claims.remove(&row.id.0).unwrap_or_default();
-        agent(row, contact, &reservations, &volumes)
+        let drain_stage = stages.get(&row.id).copied().unwrap_or_default();
+        Agent { drain_stage, ..agent(row, contact, &reservations, &volumes) }
     });
-    Ok((Cluster::new(agents, modeled), volumes))
+    Ok((Cluster { defaults, ..Cluster::new(agents, modeled) }, volumes))
+}
+
+/// The cluster setting `defaults`.
+pub(crate) async fn defaults(admin: &AdminClient) -> Result<Defaults, admin::Error> {
+    let settings = match admin.settings().await {
+        Err(error) if error.refused().is_some_and(|it| it.kind == RefusedKind::Unimplemented) => Vec::new(),
+        listed => listed?,
+    };
+    let value = settings.into_iter().find(|it| it.name == Name::Defaults.name()).and_then(|it| it.set);
+    Ok(value.as_deref().and_then(Defaults::from_name).unwrap_or_default())
+}
+
+/// `None` while its drain waits for other work, or if that is not known.
+async fn drain_stage(admin: &AdminClient, row: &AgentRow) -> Option<(AgentId, DrainStage)> {
+    // Users expect no outage before an announced window.
+    row.drain.filter(|drain| drain.returns_ms.is_none() && row.live_tasks > 0)?;
+    let states = TaskState::ALL.iter().copied().filter(|state| !state.is_terminal()).collect();
+    let tasks =
+        admin.tasks(&TaskFilter { agent: Some(row.id), states, ..TaskFilter::default() }).await.ok()?;
+    let stages = tasks.iter().map(|task| match task.task_id.as_str() {
+        id if id.parse::<proffer_deployments::TaskId>().is_ok() => DrainStage::Services,
+        id if TaskName::parse(id).is_some() || crate::edge::is_router(&task.task_id) => DrainStage::Packages,
+        _ => DrainStage::Others,
+    });
+    // This account may not see all tasks.
+    Some((row.id, stages.min().filter(|_| tasks.len() as u64 >= row.live_tasks)?))
 }
 
 fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes: &[&Volume]) -> Agent {
@@ -72,6 +106,7 @@ fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes
         unreachable: row.state == Reachability::Unreachable,
         draining: row.drain.is_some(),
         overdue: row.drain.as_ref().is_some_and(|drain| drain.remaining_ms == 0),
+        drain_stage: DrainStage::Others,
         closed: row.service == MaintenanceState::Deactivated,
     }
 }
@@ -80,6 +115,7 @@ fn volume(row: &Volume, moves: Option<VolumeMove>) -> proffer_cluster::Volume {
     let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
     proffer_cluster::Volume {
         name: row.name.clone(),
+        origin: row.labels.get(proffer_marathon::VolumeMount::ORIGIN).cloned(),
         uid: moves.map_or(row.uid, |it| it.first_uid),
         moving: moves.is_some_and(|it| it.copy_uid != 0),
         agent: AgentId(row.agent_id),
@@ -87,6 +123,11 @@ fn volume(row: &Volume, moves: Option<VolumeMove>) -> proffer_cluster::Volume {
         disk: given(&row.disk),
         bytes: row.size_bytes,
         used_percent: row.used_bytes.unwrap_or(0) / (row.size_bytes / 100).max(1),
+        free_bytes: row
+            .used_bytes
+            .filter(|_| row.size_enforced == Some(true))
+            .map(|used| row.size_bytes.saturating_sub(used)),
+        full: given(&row.message).filter(|it| volume::is_full(it)),
         state: VolumeState::named(&row.state),
         problem: given(&row.message).filter(|_| row.state == volume::VolumeState::Creating),
     }

@@ -184,6 +184,7 @@ const VAULT: [(&str, &str); 4] = [
     (
         "config.json",
         r#"{"properties": {"n": {"type": "integer", "default": 1}, "disk": {"type": "integer", "default": 8},
+            "key": {"type": "string", "default": ""},
             "peer": {"type": "string", "default": ""}, "image": {"type": "string", "default": ""}}}"#,
     ),
     (
@@ -194,6 +195,7 @@ const VAULT: [(&str, &str); 4] = [
         cpus = 0.05
         mem = 32
         image = "{{image}}"
+        secrets = { key = "{{key}}" }
         env = { PASSWORD = "{{secret.admin}}", PEER = "{{peer}}" }
         volume = { path = "data", size = "{{disk}}" }
         argv = ["sh", "-c", "echo $PASSWORD >> data/passwords; exec sleep 3600"]
@@ -218,7 +220,9 @@ async fn data_and_passwords_outlast_ordinary_commands() {
     shell.fails("package upgrade vault", 3, "the catalog has no package `vault`").await;
     let upgrade = "package upgrade vault --keep-version --set";
     shell.fails(&format!("{upgrade} disk=4"), 2, "cannot shrink").await;
-    shell.fails(&format!("{upgrade} image=absent:1"), 1, "keeps running with its old image").await;
+    shell.fails(&format!("{upgrade} key=services/vault/absent"), 2, "there is no secret").await;
+    shell.fails(&format!("{upgrade} image=absent:1"), 2, "cannot start on").await;
+    shell.fails(&format!("{upgrade} image=absent:1 --force"), 1, "keeps running with its old image").await;
     assert_eq!(shell.json("package rollback vault").await["pods"], first["pods"]);
 
     shell.fails("package pod vault replace main 0 --delete-data", 2, "destroys services/vault/main-0").await;
@@ -226,13 +230,17 @@ async fn data_and_passwords_outlast_ordinary_commands() {
     shell
         .ok("proffer package install ./vault --name user --set n=0 --set peer=main.vault.marathon.mesos")
         .await;
-    let uninstall = shell.run("proffer package uninstall vault").await;
+    let refused = shell.run("proffer package uninstall vault").await;
+    assert!(refused.stderr.contains("would stop user") && refused.stderr.contains("--yes"), "{refused:?}");
+    let uninstall = shell.run("proffer package uninstall vault --yes").await;
     assert!(uninstall.stderr.contains("warning: vault is used by user"), "{uninstall:?}");
     assert!(good(uninstall).contains("services/vault/main-1"));
     let again = shell.json("package install ./vault").await;
     assert_eq!((&again["options"]["n"], &again["secrets"]), (&json!(2), &first["secrets"]));
 
-    shell.ok("proffer package uninstall vault; proffer volume backup services/vault/main-0 main.tar").await;
+    shell
+        .ok("proffer package uninstall vault --yes; proffer volume backup services/vault/main-0 main.tar")
+        .await;
     shell.ok("gzip -k main.tar; proffer volume restore services/copy/main-0 main.tar.gz").await;
     assert_eq!(shell.json("package install ./vault --name copy").await["secrets"], first["secrets"]);
     assert!(shell.ok("proffer copy cat").await.lines().eq([password; 3]));

@@ -29,6 +29,7 @@ pub(crate) enum AgentVerb {
     /// Drain an agent, now or in a scheduled maintenance window.
     ///
     /// The agent receives no new tasks, and frameworks are notified of the deadline so that they can move theirs.
+    /// Instances that nothing can replace, such as those with a volume, stop once the other tasks have left.
     /// Remaining tasks are killed before the deadline. `reactivate` cancels the drain.
     #[command(after_help = "Examples:\n  proffer agent drain 3 --deadline 30m --wait\n  \
                       proffer agent drain 3 --at 2026-12-24T02:00:00Z --for 1h")]
@@ -117,6 +118,9 @@ pub(crate) struct DrainArgs {
     /// The node will not return: remove the agent when it is drained and out of contact.
     #[arg(long, conflicts_with = "at")]
     pub(crate) gone: bool,
+    /// Do not ask before a package loses its running jobs, as Flink does. --force implies this.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     /// Wait until the agent is drained, and show the remaining tasks.
     #[arg(short, long, conflicts_with = "at")]
     pub(crate) wait: bool,

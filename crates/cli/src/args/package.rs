@@ -46,7 +46,8 @@ pub(crate) enum PackageVerb {
         /// Keep the installed version, and change only options.
         #[arg(long, conflicts_with = "from")]
         keep_version: bool,
-        /// Upgrade even if the new version does not declare that it can replace the installed one, or a replica is stopped.
+        /// Upgrade even if the new version does not declare that it can replace the installed one, a replica is stopped, or an image or a
+        /// required package is missing.
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -68,7 +69,7 @@ pub(crate) enum PackageVerb {
         /// Also destroy its volumes and all data in them.
         #[arg(long)]
         delete_data: bool,
-        /// Do not ask for confirmation.
+        /// Do not ask for confirmation. Without a terminal, this is needed if data or jobs are lost, or another package uses it.
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -180,7 +181,7 @@ pub(crate) struct OptionArgs {
 
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct ChangeArgs {
-    /// Do not ask for confirmation.
+    /// Do not ask for confirmation. Without a terminal, a change that loses running jobs needs this.
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Only show what would change.
@@ -211,7 +212,7 @@ pub(crate) struct PodArgs {
     /// With `promote`, `replace` and `remove`: continue even if acknowledged writes may be lost. `replace` then moves no data first.
     #[arg(long)]
     pub(crate) accept_data_loss: bool,
-    /// Do not ask for confirmation. Without a terminal, --delete-data needs this.
+    /// Do not ask for confirmation. Without a terminal, --delete-data needs this, as does a stop that loses running jobs.
     #[arg(short, long)]
     pub(crate) yes: bool,
     #[command(flatten)]

@@ -105,6 +105,9 @@ async fn drain(cluster: &Cluster, args: DrainArgs, out: &Out) -> Result<(), Fail
     if options.deadline_ms != NO_DEADLINE || options.window.is_some() {
         warn_of_outage(cluster, id, &options).await;
     }
+    if !args.yes && !args.force {
+        super::package::confirm_drain(cluster, &id.text(cluster.cell())).await?;
+    }
     let done = cluster.admin.drain_agent(id, &options).await;
     done.map_err(|error| refused(cluster, id, error))?;
     if args.wait {
@@ -171,6 +174,11 @@ async fn wait(cluster: &Cluster, id: AgentId, out: &Out) -> Result<(), Failure> 
                 let progress = format!("{agent}: {} {tasks} left{holders}", row.live_tasks);
                 if progress != said && !out.is_quiet() {
                     tell!("{progress}; {}s until the deadline", drain.remaining_ms / 1_000);
+                    if said.is_empty() {
+                        tell!(
+                            "instances that cannot move stop last; `proffer agent drain {agent} --force` stops all tasks now"
+                        );
+                    }
                 }
                 said = progress;
                 waits.report(cluster, |pod| pod.agent.as_ref() == Some(&agent)).await;
@@ -194,9 +202,11 @@ async fn holders(cluster: &Cluster, id: AgentId) -> Result<String, Failure> {
     let filter = TaskFilter { agent: Some(id), states, ..TaskFilter::default() };
     let mut tasks: BTreeMap<String, usize> = BTreeMap::new();
     for task in cluster.admin.tasks(&filter).await? {
-        *tasks.entry(task.framework.text(cluster.cell())).or_default() += 1;
+        let service =
+            proffer_marathon::InstanceName::of(task.task_id.as_str()).map(|it| it.service.to_string());
+        *tasks.entry(service.unwrap_or_else(|| task.framework.text(cluster.cell()))).or_default() += 1;
     }
-    let list: Vec<String> = tasks.iter().map(|(framework, count)| format!("{framework} {count}")).collect();
+    let list: Vec<String> = tasks.iter().map(|(holder, count)| format!("{holder} {count}")).collect();
     Ok(if list.is_empty() { String::new() } else { format!(" ({})", list.join(", ")) })
 }
 

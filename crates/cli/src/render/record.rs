@@ -33,6 +33,7 @@ pub(crate) fn status(status: &Status, width: Option<usize>) -> String {
     line("agents", format!("{reachable} reachable, {unreachable} unreachable"));
     line("frameworks", counts(&status.frameworks));
     line("tasks", counts(&status.tasks));
+    status.warnings.iter().for_each(|warning| line("warning", text::clean(warning)));
     let summary = &status.summary;
     let pool = [
         ("total", &summary.total),

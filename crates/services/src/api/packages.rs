@@ -8,6 +8,7 @@ use proffer_marathon::{PathId, Version};
 use proffer_packages::plan::records::{Detail, Install, PodState, Preview, Summary, Update};
 use proffer_packages::plan::{Actual, Error, Installation, PodId, Provenance, Release, Survey, Verb};
 use proffer_types::Role;
+use proffer_types::record::TaskSpec;
 use proffer_wire::from_proto::check_spec;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -16,6 +17,7 @@ use tracing::info;
 use super::call::Call;
 use super::fault::{Fault, Reply, ok, reply};
 use super::installations::{self, Quotas, find};
+use super::references::{self, Workload};
 use crate::packages::{OUTPUT, Snapshot};
 use crate::task_spec::Needs;
 
@@ -62,7 +64,9 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         let users = snapshot.installations.values().filter(|other| call.access.sees(&other.role));
         let used_by =
             users.clone().filter(|other| installation.is_used_by(other)).map(|it| it.name.clone()).collect();
-        let mut shown = Detail { used_by, ..detail(call, &snapshot, installation) };
+        let uninstall_loses =
+            installation.uninstall(false, call.now).losses(installation, &snapshot.actual, call.now);
+        let mut shown = Detail { used_by, uninstall_loses, ..detail(call, &snapshot, installation) };
         let missing = users.filter(|other| other.is_uninstalled() && other.is_used_by(installation));
         shown.warnings.extend(
             missing.map(|it| format!("it needs {}, which is uninstalled; install that again", it.name)),
@@ -203,7 +207,7 @@ async fn edit(
     call: &Call,
     name: &str,
     checks: Checks,
-    edit: impl FnOnce(&Installation, u64) -> Result<Installation, Error> + Send + 'static,
+    edit: impl FnOnce(&Installation, u64) -> Result<Installation, Error> + Clone + Send + 'static,
 ) -> Reply {
     let (access, name) = (call.access.clone(), name.to_owned());
     let snapshot = call.services.packages.snapshot();
@@ -225,7 +229,12 @@ async fn edit(
                 ),
             ));
         }
-        Ok(edit(old, now)?)
+        let new = edit(old, now)?;
+        new.check_successors(old, &snapshot.actual, now)?;
+        if new.release() != old.release() {
+            new.check_required(old, snapshot.installations.values().map(|it| &**it))?;
+        }
+        Ok(new)
     })
     .await
 }
@@ -288,13 +297,17 @@ async fn commit(
     status: u16,
     checks: Checks,
     Facts { origins, quotas, batch }: Facts,
-    make: impl FnOnce(&Snapshot, u64) -> Result<Installation, Fault> + Send + 'static,
+    make: impl FnOnce(&Snapshot, u64) -> Result<Installation, Fault> + Clone + Send + 'static,
 ) -> Reply {
     let (access, dry_run) = (call.access.clone(), call.flag("dry_run", false)?);
     let advice = match call.incoming.request.path.ends_with("/replace") {
         true => "Add agents or free resources, or add --force to stop the old pod and let the new one wait",
         false => "Add agents, free resources, or choose smaller options with --set",
     };
+    // This waits for agents, and so cannot run in the engine's loop.
+    let snapshot = call.services.packages.snapshot();
+    let workloads = workloads(call, &make.clone()(&snapshot, call.now)?, &snapshot)?;
+    let missing = Box::pin(references::check(call, &workloads)).await?;
     let change = move |snapshot: &Snapshot, now| -> Result<(_, (Installation, Preview)), Fault> {
         let mut new = make(snapshot, now)?;
         let before = snapshot.installations.get(&new.name).map(|before| &**before);
@@ -316,7 +329,7 @@ async fn commit(
             (_, true) => new.preview(before, &snapshot.actual, now),
             _ => Preview::default(),
         };
-        preview.warnings.extend(warnings);
+        preview.warnings.extend(warnings.into_iter().chain(missing));
         if needs_room && !dry_run && !preview.fits {
             let message = format!("{} does not fit. {}. {advice}", new.name, preview.missing.join(". "));
             return Err(Fault(reply(422, &json!({"message": message, "missing": preview.missing}))));
@@ -333,6 +346,44 @@ async fn commit(
     // An uninstall may have left nothing already.
     let detail = detail(call, &snapshot, snapshot.installations.get(&new.name).map_or(&new, |it| it));
     Ok(reply(status, &Detail { warnings: preview.warnings, ..detail }))
+}
+
+/// The pod types whose references a change has to check.
+fn workloads(call: &Call, new: &Installation, snapshot: &Snapshot) -> Result<Vec<Workload>, Fault> {
+    let before = snapshot.installations.get(&new.name).filter(|it| !it.is_uninstalled());
+    let restarted = match call.segments()[..] {
+        [.., "pods", kind, _, "restart" | "replace"] => Some(kind.to_owned()),
+        _ if call.method() == "DELETE" || before.is_some_and(|it| it.release() == new.release()) => {
+            return Ok(Vec::new());
+        }
+        _ => None,
+    };
+    // The result would reveal secrets. A change that needs these grants is refused later.
+    if call.access.require_for_tasks(&needs(new)?).is_err() {
+        return Ok(Vec::new());
+    }
+    let earlier = BTreeMap::from_iter(before.and_then(|it| it.samples().ok()).unwrap_or_default());
+    let external = |TaskSpec { user, container: it, .. }: &TaskSpec| {
+        (user.clone(), it.image.clone(), it.volumes.clone(), it.downloads.clone())
+    };
+    let workload = |(id, mut task): (PodId, TaskSpec)| {
+        let homes = new.homes(&id.kind, &snapshot.actual);
+        // A registry that is down must not block a rollback, or a change of other options.
+        let asks_agents = call.method() == "PATCH" && earlier.get(&id).map(external) != Some(external(&task));
+        task.container.image = new.pinned(&task.container.image);
+        // These contain passwords.
+        (task.env, task.container.files) = Default::default();
+        Workload {
+            name: format!("the {} pods of {}", id.kind, new.name),
+            role: Role::new(&new.role).unwrap_or_default(),
+            tasks: vec![task],
+            replaces: !homes.is_empty(),
+            homes: if asks_agents { homes } else { Vec::new() },
+            ..Workload::default()
+        }
+    };
+    let is_concerned = |id: &PodId| id.index == 0 && restarted.as_ref().is_none_or(|kind| *kind == id.kind);
+    Ok(new.samples()?.into_iter().filter(|(id, _)| is_concerned(id)).map(workload).collect())
 }
 
 /// Validates the tasks as the masters would, and lists the permissions that they take.

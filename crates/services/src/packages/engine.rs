@@ -28,6 +28,8 @@ use crate::{Error, now_ms, observe, store};
 /// How often the cluster is listed while a package waits for something, and otherwise. No event tells of room that others
 /// have freed, or of a volume that an agent has deleted.
 const PERIOD_MS: (u64, u64) = (500, 10_000);
+/// The same while a full disk would move a lead.
+const DISKS_PERIOD_MS: u64 = 2_000;
 /// The steps of one Accept. Their specs and files stay far below the limit of a call.
 const STEPS_MAX: usize = 16;
 /// Introduces the part of a hook's failure that needs the permission to read output.
@@ -152,11 +154,26 @@ impl Engine {
         if is_shutdown(view.status.state, view.status.reason) {
             self.state.actual.shut_down(&name);
         }
-        self.state.actual.report(name, view.agent, state, now_ms());
+        if matches!(state, TaskState::Ended { .. }) && is_interruption(&view.status) {
+            self.state.actual.interrupted(&name);
+        }
+        self.state.actual.report(name.clone(), view.agent, state, now_ms());
+        if view.status.is_reclaimed()
+            || matches!(
+                view.status.reason,
+                Reason::HostRebooted | Reason::AgentDraining | Reason::AgentGone | Reason::AgentExpired
+            )
+        {
+            self.state.actual.excuse(&name);
+        }
     }
 
     fn next_list_ms(&self) -> u64 {
-        let period = if self.is_waiting { PERIOD_MS.0 } else { PERIOD_MS.1 };
+        let period = match self.is_waiting {
+            true => PERIOD_MS.0,
+            false if self.state.installations.values().any(|it| it.watches_disks()) => DISKS_PERIOD_MS,
+            false => PERIOD_MS.1,
+        };
         self.listed_ms.map_or(0, |(at_ms, took_ms)| at_ms + period.max(took_ms * 20).min(PERIOD_MS.1 * 2))
     }
 
@@ -275,7 +292,8 @@ impl Engine {
         }
         if is_by_user
             && let Some(feature) = next.as_ref().and_then(Installation::unknown_to_0_4)
-            && !self.term.store.upgrade(self.term.admin.cluster_version().await.unwrap_or(0)).await?
+            && self.term.store.upgrade(self.term.admin.cluster_version().await.unwrap_or(0)).await?
+                < proffer_types::level::V0_5
         {
             return Ok(Err(Error::UpgradeUnfinished(feature)));
         }
@@ -426,6 +444,20 @@ pub(super) fn is_shutdown(state: State, reason: Reason) -> bool {
                 | Reason::KillRequested
                 | Reason::AgentDraining
                 | Reason::FrameworkRemoved
+        )
+}
+
+/// Whether the cause of a task's end is its machine, and not its program.
+fn is_interruption(status: &Status) -> bool {
+    status.is_reclaimed()
+        || matches!(
+            status.reason,
+            Reason::HostRebooted
+                | Reason::AgentDraining
+                | Reason::AgentLost
+                | Reason::AgentUnreachable
+                | Reason::AgentGone
+                | Reason::AgentExpired
         )
 }
 

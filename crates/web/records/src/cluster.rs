@@ -49,6 +49,10 @@ pub struct Status {
     pub tasks: BTreeMap<String, u64>,
     /// Number of frameworks by state.
     pub frameworks: BTreeMap<String, u64>,
+    /// The pods of packages that cannot write. Only the CLI adds them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(ignore)]
+    pub warnings: Vec<String>,
     /// The summary that it was made of.
     #[serde(skip)]
     #[schema(ignore)]
@@ -100,6 +104,7 @@ impl Status {
             },
             tasks: summary.tasks.clone(),
             frameworks: summary.frameworks.clone(),
+            warnings: Vec::new(),
             summary,
         }
     }

@@ -111,6 +111,8 @@ impl VolumeState {
 pub struct Volume {
     /// `ROLE/NAME`.
     pub name: String,
+    /// The name that its data had first, if it was restored under another.
+    pub origin: Option<String>,
     /// Distinguishes it from earlier and later volumes of that name. A move does not change it.
     pub uid: u64,
     pub agent: AgentId,
@@ -120,6 +122,10 @@ pub struct Volume {
     pub bytes: u64,
     /// How much of its size is used, as far as its agent has reported.
     pub used_percent: u64,
+    /// What is left of its size, if that is enforced.
+    pub free_bytes: Option<u64>,
+    /// Why it has no room for writes: its disk is full, or its enforced size is used up.
+    pub full: Option<String>,
     /// Whether it is being moved to another agent.
     pub moving: bool,
     pub state: VolumeState,

@@ -57,12 +57,15 @@ impl Masters {
         let (uid, host, state) = (self.created, self.agent(agent).host.clone(), VolumeState::Ready);
         let volume = Volume {
             name: name.clone(),
+            origin: None,
             uid,
             agent,
             host,
             disk,
             bytes,
             used_percent: 0,
+            free_bytes: None,
+            full: None,
             moving: false,
             state,
             problem: None,

@@ -132,7 +132,7 @@ pub struct Installation {
     pub requires: Vec<Requirement>,
     /// A sub-command to run once the package is ready.
     pub then: Vec<Word>,
-    /// A pod type. While another package uses this one, uninstalling it or stopping half of those pods needs a confirmation.
+    /// A pod type. While another package uses this one, stopping half of those pods needs a confirmation.
     pub protect: Option<String>,
 }
 

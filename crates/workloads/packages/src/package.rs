@@ -48,6 +48,9 @@ pub struct About {
     pub post_install_notes: Option<String>,
     /// Shown after the removal.
     pub post_uninstall_notes: Option<String>,
+    /// By pod type, what is lost when a task stops, such as `all running jobs`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub stop_loses: BTreeMap<String, String>,
     /// What was tested, and on which image.
     pub tested: Option<String>,
     /// The versions that this one can replace; `*` is any.

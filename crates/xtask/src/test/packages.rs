@@ -7,12 +7,13 @@ use anyhow::Result;
 
 use super::output::Report;
 use crate::images::Registry;
-use crate::{dev, process, workspace};
+use crate::{dev, install, process, workspace};
 
 const LIMIT: Duration = Duration::from_secs(40 * 60);
 
 /// Tests these packages, or all if there are no names, one at a time.
 pub(super) fn run(names: &[String], mut report: Report) -> Result<bool> {
+    install::need(&[("mkfs.btrfs", "btrfs-progs", "to enforce the size of volumes")])?;
     let programs = dev::build()?;
     let registry = Registry::start(names, 0)?;
     let files = std::fs::read_dir(workspace::root().join("tests/packages"))?.flatten();

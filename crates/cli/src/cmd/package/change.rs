@@ -45,6 +45,11 @@ pub(super) fn confirm_outage(action: &str, detail: &Detail) -> Result<(), Failur
     confirm(&format!("{what}. Continue?"), false)
 }
 
+/// Asks before a change loses what only the stopped tasks have. Scripts need `--yes`.
+pub(super) fn confirm_losses(loses: &[String]) -> Result<(), Failure> {
+    if loses.is_empty() { Ok(()) } else { crate::cmd::confirm(&clean(&loses.join("; "))) }
+}
+
 pub(super) fn fits(preview: &Preview) -> Result<(), Failure> {
     if preview.fits {
         return Ok(());
@@ -69,6 +74,9 @@ pub(super) async fn update(
         |dry_run: bool| request(method, &format!("{route}dry_run={dry_run}")).with_json(body.to_string());
     let mut preview: Preview = api::call(cluster, request(true)).await?;
     render::warn(&preview.warnings);
+    if args.dry_run || args.yes {
+        render::warn(&preview.loses);
+    }
     if args.dry_run {
         out.said(&preview, &render::changes(&preview))?;
         return fits(&preview);
@@ -77,7 +85,11 @@ pub(super) async fn update(
         tell!("{}", render::changes(&preview));
     }
     fits(&preview)?;
-    confirm("Apply?", args.yes)?;
+    if args.yes || preview.loses.is_empty() {
+        confirm("Apply?", args.yes)?;
+    } else {
+        confirm_losses(&preview.loses)?;
+    }
     api::call::<Detail>(cluster, request(false)).await?;
     let detail = wait::settled(cluster, name, args.wait).await.map_err(|failure| match failure.code {
         Code::Failed => {
@@ -111,8 +123,12 @@ pub(super) async fn uninstall(
     if !before.used_by.is_empty() {
         render::warn(&[format!("{name} is used by {}", before.used_by.join(", "))]);
     }
-    if !delete_data && !yes && protected_kind(&before).is_some() {
-        confirm_outage(&format!("uninstalling {name}"), &before)?;
+    let is_used = !before.used_by.is_empty() && before.summary.state == State::Installed;
+    if !delete_data && !yes && (is_used || !before.uninstall_loses.is_empty()) {
+        if is_used {
+            confirm_outage(&format!("uninstalling {name}"), &before)?;
+        }
+        confirm_losses(&before.uninstall_loses)?;
     } else if !delete_data {
         confirm(&format!("Stop and uninstall {name}? Its volumes are kept."), yes)?;
     } else if !yes {

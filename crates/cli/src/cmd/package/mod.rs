@@ -11,6 +11,7 @@ mod upload;
 mod wait;
 
 use std::io::Read;
+use std::time::Duration;
 
 use proffer_client::api::Request;
 use proffer_marathon::PathId;
@@ -26,6 +27,8 @@ use crate::nearest::nearest;
 use crate::render::text::clean;
 use crate::render::{Out, package as render, tell};
 
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 const OPTIONS_BYTES_MAX: u64 = 1 << 20;
 
 pub(crate) async fn package(cluster: &Cluster, verb: PackageVerb, out: &Out) -> Result<u8, Failure> {
@@ -115,6 +118,28 @@ fn request(method: &str, route: &str) -> Request {
 /// The installations that the caller may see.
 pub(crate) async fn list(cluster: &Cluster, all: bool) -> Result<Vec<Summary>, Failure> {
     api::items(api::call(cluster, api::request("GET", &format!("packages?all={all}"))).await?, "packages")
+}
+
+/// The same without retries, for commands that have to work without `proffer-services`.
+async fn list_once(cluster: &Cluster, timeout: Duration) -> Vec<Summary> {
+    let call = async {
+        let response =
+            cluster.admin.call_framework("marathon", api::request("GET", "packages")).await.ok()?;
+        api::items(serde_json::from_slice(&response.body).ok()?, "packages").ok()
+    };
+    tokio::time::timeout(timeout, call).await.ok().flatten().unwrap_or_default()
+}
+
+/// The pods that cannot write.
+pub(crate) async fn full_pods(cluster: &Cluster) -> Vec<String> {
+    let all = list_once(cluster, STATUS_TIMEOUT).await;
+    all.iter().flat_map(|it| it.cannot_write.iter().map(|pod| format!("{}, {pod}", it.name))).collect()
+}
+
+/// Asks before a drain loses what only the agent's pods have.
+pub(crate) async fn confirm_drain(cluster: &Cluster, agent: &str) -> Result<(), Failure> {
+    let all = list_once(cluster, DRAIN_TIMEOUT).await.into_iter();
+    change::confirm_losses(&Vec::from_iter(all.filter_map(|mut it| it.drain_loses.remove(agent)).flatten()))
 }
 
 async fn find(cluster: &Cluster, name: &str) -> Result<Option<Detail>, Failure> {

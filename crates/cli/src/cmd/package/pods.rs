@@ -24,7 +24,7 @@ impl Order<'_> {
     pub(super) async fn perform(&self, cluster: &Cluster, out: &Out) -> Result<(), Failure> {
         let Self { name, kind, verb, args } = *self;
         self.check_flags()?;
-        if !args.yes && (args.delete_data || args.accept_data_loss || args.force || verb == "replace") {
+        if !args.yes {
             self.confirm(cluster).await?;
         }
         if !args.yes && verb == "stop" {
@@ -95,13 +95,16 @@ impl Order<'_> {
         change::confirm_outage(&format!("{left} of {all} {} pods have no quorum, which", self.kind), detail)
     }
 
-    /// Says what is lost, and asks on a terminal. Scripts need `--yes` only to destroy volumes.
+    /// Says what is lost, and asks on a terminal. Scripts need `--yes` only to destroy volumes, or for `stopLoses`.
     async fn confirm(&self, cluster: &Cluster) -> Result<(), Failure> {
         let Self { name, kind, verb, args } = *self;
-        let mut volumes = Vec::new();
+        let (mut volumes, mut loses) = (Vec::new(), Vec::new());
         for index in &args.indexes.0 {
-            volumes.extend(api::call::<Preview>(cluster, self.request(*index, true)).await?.destroys);
+            let preview: Preview = api::call(cluster, self.request(*index, true)).await?;
+            volumes.extend(preview.destroys);
+            loses.extend(preview.loses);
         }
+        change::confirm_losses(&loses)?;
         let pods = Vec::from_iter(args.indexes.0.iter().map(|index| format!("{kind}-{index}"))).join(", ");
         if args.delete_data {
             let volumes =
@@ -109,6 +112,7 @@ impl Order<'_> {
             return crate::cmd::confirm(&clean(&format!("--delete-data destroys {volumes}")));
         }
         let question = match verb {
+            _ if !(args.accept_data_loss || args.force || verb == "replace") => return Ok(()),
             "promote" => format!(
                 "Continue {name} with the data of {pods}? The other pods drop the writes that it lacks."
             ),

@@ -98,7 +98,9 @@ pub fn package(
             things(detail.pods.len() as u64, "pod")
         ),
         ui: ui(summary),
-        waiting: statement(summary.waiting.as_deref().unwrap_or_default()),
+        waiting: statement(
+            summary.waiting.as_ref().filter(|it| !detail.warnings.contains(it)).map_or("", |it| it),
+        ),
         notes: if is_installed { notes } else { "" },
         meter: Meter::new(ready.clone(), wanted, &[("u", healthy)]),
         ready,
@@ -127,6 +129,7 @@ fn pod_row<'a>(frame: &Frame, detail: &Detail, pod: &'a Pod) -> PodRow<'a> {
     let verb = if pod.state == PodState::Stopped { PodVerb::Start } else { PodVerb::Restart };
     let notes = [
         (pod.leads, "leader"),
+        (pod.cannot_write.is_some(), "disk full"),
         (!pod.current, "update pending"),
         (pod.data == Some(PodData::Stale), "stale data"),
         (pod.data == Some(PodData::Unknown), "data may be stale"),

@@ -130,7 +130,7 @@ impl PackageChange {
     /// Whether it can lose data, so that the reader has to type the package's name.
     pub fn is_destructive(&self) -> bool {
         self.flags.iter().any(|flag| *flag != "start")
-            || self.preview.iter().any(|it| !it.destroys.is_empty())
+            || self.preview.iter().any(|it| !it.destroys.is_empty() || !it.loses.is_empty())
     }
 }
 

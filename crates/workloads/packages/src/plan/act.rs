@@ -255,7 +255,7 @@ impl<'a> Actor<'a, '_> {
         {
             self.hook(&leader.pod, HookKind::Health, leader);
         }
-        if let Some(at_ms) = survey.abandoned_at(name) {
+        for at_ms in survey.abandoned_at(name).into_iter().chain(survey.takeover_at(id)) {
             self.is_due(at_ms);
         }
         if survey.is_silent(task) {
@@ -266,9 +266,9 @@ impl<'a> Actor<'a, '_> {
             return self.hook(id, HookKind::Lead, name);
         } else if survey.needs_probe(name) {
             return self.hook(id, survey.probe(id), name);
-        } else if survey.successor(&id.kind) == Some(name)
-            || (survey.may_have_taken_over(id) && survey.ready(id).is_some())
-        {
+        } else if survey.successor(&id.kind) == Some(name) {
+            return self.hook(id, survey.successor_check(&id.kind), name);
+        } else if survey.may_have_taken_over(id) && survey.ready(id).is_some() {
             return self.hook(id, HookKind::Follows, name);
         } else if let Some(why) = survey.why_not_leading(id).filter(|_| !survey.is_away(task)) {
             return note(PodState::Pending, why);

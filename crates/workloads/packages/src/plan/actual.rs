@@ -7,6 +7,7 @@ use proffer_cluster::{Agent, AgentId, AgentState, Cluster};
 use proffer_marathon::{Backoff, Decimal};
 
 use crate::plan::format::HookKind;
+use crate::plan::full::FullPeriods;
 use crate::plan::{Installation, PodId};
 
 /// Applies from the second failure on: the first retry is immediate.
@@ -173,6 +174,7 @@ pub struct Actual {
     /// The agents and volumes as they were last [observed](Self::observe).
     pub cluster: Cluster,
     pub(crate) away_since_ms: BTreeMap<AgentId, u64>,
+    pub(crate) full_periods: FullPeriods,
     pub(crate) tasks: BTreeMap<TaskName, Task>,
     pub(crate) crashes: BTreeMap<(String, PodId), Crash>,
     /// The tasks that were shut down on purpose, until their pods start again.
@@ -198,6 +200,7 @@ impl Actual {
         if cluster.agents().any(|it| doubt(it) > self.cluster.agent(it.id).map(doubt).unwrap_or_default()) {
             self.hooks.retain(|hook, state| hook.kind != HookKind::Health || state.running);
         }
+        self.full_periods.observe(&self.cluster, &cluster, now);
         self.cluster = cluster;
         self.since_ms.get_or_insert(now);
     }
@@ -275,10 +278,28 @@ impl Actual {
         }
     }
 
+    /// Notes that a task has ended because of its machine. That ends a series of failures, which could roll an upgrade back.
+    pub fn excuse(&mut self, name: &TaskName) {
+        if let Some(crash) =
+            self.crashes.get_mut(&(name.package.clone(), name.pod.clone())).filter(|it| it.task == *name)
+        {
+            (crash.failures.count, crash.failures.retry_ms) = (0, 0);
+        }
+    }
+
     /// Notes that the masters have accepted the order to kill a task.
     pub fn killed(&mut self, name: &TaskName) {
         self.tasks.entry(name.clone()).and_modify(|task| task.kill_sent = true);
         self.pulls.entry(TaskName { nonce: 0, ..name.clone() }).and_modify(|pull| pull.kill_sent = true);
+    }
+
+    /// Notes that a task is about to be reported as ended by a reboot, a drain, a preemption or the loss of its machine. That
+    /// is no crash, and ends a series of them, which could otherwise roll back an update while the machine is away.
+    pub fn interrupted(&mut self, name: &TaskName) {
+        self.killed(name);
+        self.crashes.retain(|_, Crash { task, .. }| {
+            (&task.package, &task.pod, task.epoch) != (&name.package, &name.pod, name.epoch)
+        });
     }
 
     /// Notes that a task is ending or has ended on purpose, for example by `proffer kill`.

@@ -89,9 +89,11 @@ impl Installation {
         let names = |place: &Place| {
             place.ports.values().any(|port| options.contains(&format!("{}:{port}", place.address)))
         };
+        let mut vips = self.floating_vips().map(|it| it.vip.host(proffer_types::framework::SERVICES_NAME));
         other.name != self.name
             && !other.is_uninstalled()
             && (options.contains(&format!(".{}", self.domain()))
+                || vips.any(|host| options.contains(&host))
                 || other.links.values().any(|link| link.role == self.role)
                 || self.present().filter_map(|(_, pod)| pod.place.as_ref()).any(names))
     }

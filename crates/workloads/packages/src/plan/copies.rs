@@ -116,6 +116,10 @@ impl Installation {
         self.of_kind(&id.kind).filter(move |(other, _)| *other != id)
     }
 
+    pub(crate) fn is_synchronous(&self, kind: &str) -> bool {
+        self.definitions(kind).all(|definition| definition.synchronous)
+    }
+
     /// Whether a pod of a replicated type is left, and none of them is known to have all writes.
     pub(crate) fn lacks_safe_copy(&self, kind: &str) -> bool {
         self.replication(kind) != Replication::None
@@ -271,6 +275,7 @@ impl Survey<'_> {
         let task = &self.actual.tasks[name];
         let serves = matches!(task.state, TaskState::Running { ready: Some(true), .. })
             && !task.kill_sent
+            && !self.has_full_leader(&id.kind)
             && !self.actual.away_since_ms.contains_key(&task.agent)
             && self.hook(&name.pod, HookKind::BeforeStop, name).1.is_none();
         serves && self.task(&name.pod).is_none_or(|(own, _)| own != name) && self.ready(id).is_none()
@@ -290,7 +295,8 @@ impl Survey<'_> {
         };
         let may_lapse = installation.pods[id].data == Data::Current
             && installation.replication(&id.kind) == Replication::Leader
-            && !installation.has_shared_log(&id.kind);
+            && !installation.has_shared_log(&id.kind)
+            && self.takeover_at(id).is_none();
         (may_lapse && self.is_led(&id.kind)).then_some((leader, at_ms))
     }
 

@@ -60,10 +60,11 @@ impl Survey<'_> {
                     Data::Unknown => PodData::Unknown,
                     Data::Founding | Data::Current => PodData::Current,
                 }),
+                cannot_write: self.why_not_writing(id).filter(|_| installed && pod.runs()),
                 last_task: crash.map(|crash| crash.task.to_string()),
             }
         };
-        let pods = Vec::from_iter(present.iter().map(record));
+        let mut pods = Vec::from_iter(present.iter().map(record));
         let (endpoints, left) = (self.endpoints(), self.left());
 
         // The first pod in the worst state explains the others.
@@ -91,9 +92,18 @@ impl Survey<'_> {
         let instances = present.iter().filter(|(_, pod)| pod.runs()).count() as u32;
         // The stop itself is complete, so this leaves the installation settled.
         let no_quorum = self.stopped_quorum().filter(|_| installed && instances > 0);
+        // So does a full disk, or the commands that free space would never return.
+        let cannot_write = Vec::from_iter(
+            pods.iter().filter_map(|pod| Some(format!("{}: {}", pod.name, pod.cannot_write.as_ref()?))),
+        );
+        let waiting = match (cause, cannot_write.first()) {
+            (Some(pod), _) if pod.cannot_write.is_none() || pod.state == PodState::Ready => waiting,
+            (_, full) => full.cloned().or(waiting),
+        };
         let status = match cause.map(|pod| rank(&pod)) {
             Some(0) => Status::Delayed,
             Some(1) if actions.steps.is_empty() => Status::Waiting,
+            _ if !cannot_write.is_empty() => Status::Waiting,
             _ if !settled => Status::Deploying,
             _ if no_quorum.is_some() => Status::Waiting,
             _ if instances == 0 && !present.is_empty() => Status::Suspended,
@@ -102,6 +112,10 @@ impl Survey<'_> {
             }
             _ => Status::Running,
         };
+        for pod in pods.iter_mut().filter(|pod| pod.waiting.is_none()) {
+            pod.waiting.clone_from(&pod.cannot_write);
+        }
+        let warnings = [cannot_write.clone(), self.warnings()].concat();
         let is_running =
             |id: &PodId| self.task(id).is_some_and(|it| matches!(it.1.state, TaskState::Running { .. }));
         let shapes = present.iter().filter(|(_, pod)| pod.runs() || pod.place.is_some());
@@ -118,7 +132,7 @@ impl Survey<'_> {
             needs_decision: !undecided.is_empty(),
             instances,
             running: present.iter().filter(|(id, _)| is_running(id)).count() as u32,
-            healthy: present.iter().filter(|(id, _)| self.is_healthy(id)).count() as u32,
+            healthy: present.iter().filter(|(id, _)| self.is_healthy(id) && !self.is_full(id)).count() as u32,
             cpus_milli: shapes.clone().map(|shape| shape.cpus_milli).sum(),
             mem_bytes: shapes.clone().map(|shape| shape.mem_bytes).sum(),
             disk_bytes: shapes.map(|shape| shape.disk_bytes).sum(),
@@ -129,6 +143,8 @@ impl Survey<'_> {
                 .chain(&endpoints)
                 .filter_map(|it| it.url.clone())
                 .find(|url| url.starts_with("http")),
+            cannot_write,
+            drain_loses: self.drain_losses(agent_text),
             revision: installation.target,
             changed_ms: installation.changed_ms,
         };
@@ -142,7 +158,7 @@ impl Survey<'_> {
             options: release.options.clone(),
             context: installation.context(release, Some(&|id| self.ready(id).is_some())),
             secrets: installation.passwords(release),
-            warnings: self.warnings(),
+            warnings,
             rolled_back: installation.rolled_back.clone(),
             given: release.given.clone(),
             ..Detail::default()

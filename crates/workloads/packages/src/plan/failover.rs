@@ -16,6 +16,13 @@ use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 const SHARED_LOG_RESTART_MS: u64 = 20_000;
 
 impl Installation {
+    /// Whether a full disk can move a lead.
+    pub fn watches_disks(&self) -> bool {
+        self.leaders
+            .keys()
+            .any(|kind| self.fails_over(kind) && self.of_kind(kind).filter(|(_, pod)| pod.runs()).count() > 1)
+    }
+
     /// Whether the target release and those of all pods of the type allow a failover.
     pub(crate) fn fails_over(&self, kind: &str) -> bool {
         let own = self.of_kind(kind).filter(|(_, pod)| pod.runs()).map(|(_, pod)| pod.release);
@@ -88,6 +95,7 @@ impl<'a> Survey<'a> {
             let Some(TaskName { pod: id, .. }) = self.directed_leader(kind) else { continue };
             let may_follow = |id: &PodId| {
                 self.ready(id).is_some_and(|task| !self.is_away(&self.actual.tasks[task]))
+                    && !self.yields_for_room(id)
                     && !self.has_double(id)
             };
             let peers = installation.peers(id).filter(|(_, pod)| pod.is_member() || pod.runs());

@@ -293,6 +293,9 @@ impl Plan {
         if let Some(kind) = plan.idle_without.as_ref().filter(|kind| !plan.pod.contains_key(*kind)) {
             return Err(format!("idle_without: there is no pod type `{kind}`"));
         }
+        if let Some(kind) = package.about().stop_loses.keys().find(|kind| !plan.pod.contains_key(*kind)) {
+            return Err(format!("there is no pod type `{kind}`, which package.json names in stopLoses"));
+        }
         // Other errors in that file are left to the client, so that stored releases still open.
         let protected = package.installation().ok().and_then(|it| it.protect);
         if let Some(kind) = protected.filter(|kind| !plan.pod.contains_key(kind)) {

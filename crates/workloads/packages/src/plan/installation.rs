@@ -444,7 +444,7 @@ impl Installation {
     }
 
     /// The image with the digest that its tag had when it first ran.
-    pub(crate) fn pinned(&self, image: &str) -> String {
+    pub fn pinned(&self, image: &str) -> String {
         self.digests.get(image).map_or_else(|| image.to_owned(), |digest| format!("{image}@sha256:{digest}"))
     }
 

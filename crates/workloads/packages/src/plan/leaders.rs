@@ -100,7 +100,7 @@ impl<'a> Survey<'a> {
         if is_running && skips_check { Some(name) } else { self.ready(id) }
     }
 
-    fn may_lead(&self, id: &PodId, pod: &Pod) -> bool {
+    pub(crate) fn may_lead(&self, id: &PodId, pod: &Pod) -> bool {
         let installation = self.installation;
         let is_staying = pod.goal == Goal::Run || (pod.runs() && installation.is_needed(id));
         is_staying
@@ -116,7 +116,7 @@ impl<'a> Survey<'a> {
     }
 
     pub(crate) fn may_succeed(&self, id: &PodId, pod: &Pod) -> bool {
-        self.may_lead(id, pod) && !pod.unreachable && !self.is_leaving(id)
+        self.may_lead(id, pod) && !pod.unreachable && !self.is_leaving(id) && !self.yields_for_room(id)
     }
 
     pub(crate) fn is_leaving(&self, id: &PodId) -> bool {
@@ -145,8 +145,9 @@ impl<'a> Survey<'a> {
             return None;
         }
         let preferred = known.and_then(|leader| leader.successor).or_else(|| installation.leader_index(kind));
-        let candidates =
-            installation.of_kind(kind).filter(|(id, pod)| self.may_lead(id, pod) && !self.awaits_restart(id));
+        let candidates = installation.of_kind(kind).filter(|(id, pod)| {
+            self.may_lead(id, pod) && !self.awaits_restart(id) && !self.yields_for_room(id)
+        });
         // Waiting for a task that is starting spares the others a restart.
         let is_near = |id: &PodId| {
             let is_starting = self
@@ -156,7 +157,7 @@ impl<'a> Survey<'a> {
                 || (is_starting && Some(id.index) == preferred && self.crash(id).is_none())
         };
         let near = candidates.map(|(id, _)| id).filter(|id| is_near(id));
-        let is_unhealthy = |id: &PodId| self.failures(id, self.probe(id)) > 0;
+        let is_unhealthy = |id: &PodId| self.failures(id, self.probe(id)) > 0 && !self.retries_switchover(id);
         self.electable(
             near.min_by_key(|id| (is_unhealthy(id), self.is_leaving(id), Some(id.index) != preferred))?,
         )
@@ -182,9 +183,11 @@ impl<'a> Survey<'a> {
                         checked.map(|it| it.pod.index).or_else(|| leader.successor.filter(is_able));
                 });
                 if let Some(task) = checked {
-                    let warning =
-                        self.hook(&task.pod, HookKind::Follows, task).1.and_then(|it| it.warning.clone());
-                    next.pods.entry(task.pod.clone()).and_modify(|pod| pod.warning = warning);
+                    if let Some(state) = self.hook(&task.pod, HookKind::Follows, task).1 {
+                        next.pods
+                            .entry(task.pod.clone())
+                            .and_modify(|pod| pod.warning.clone_from(&state.warning));
+                    }
                     next.renew(id);
                 }
             } else if let Some(task) = self.choose(kind) {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::plan::{Installation, PodId, Release};
+use crate::plan::records::State;
+use crate::plan::{Error, Installation, PodId, Release};
 
 /// The port of another installation that an address in the options stands for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +82,43 @@ impl Installation {
             });
         }
         (links != self.links).then(|| Self { links, ..self.clone() })
+    }
+
+    /// Refuses an update of `before` whose pods would start without a package that they require.
+    ///
+    /// # Errors
+    /// The update lacks the addresses of a newly required package, or has those of one that was uninstalled.
+    pub fn check_required<'a>(
+        &self,
+        before: &Self,
+        all: impl Iterator<Item = &'a Self>,
+    ) -> Result<(), Error> {
+        let unset = |release: &Release| {
+            let requires = release.package.installation().into_iter().flat_map(|it| it.requires);
+            Vec::from_iter(
+                requires.filter(|it| it.applies(&release.options)).map(|it| (it.package, it.option)),
+            )
+        };
+        let (name, known) = (&self.name, unset(before.release()));
+        if let Some((package, option)) = unset(self.release()).into_iter().find(|it| !known.contains(it)) {
+            return Err(Error::Invalid(format!(
+                "{name} would need the package {package}; install that, and add the addresses from `proffer package endpoints \
+                 {package}` as --set {option}=…"
+            )));
+        }
+        let installed = Vec::from_iter(all.filter(|it| it.state == State::Installed).map(|it| &it.role));
+        let mut missing = None;
+        map_addresses(self.release(), &mut self.release().options.clone(), |given| {
+            if let Some(Link { role, .. }) = self.links.get(given).filter(|it| !installed.contains(&&it.role))
+            {
+                missing = Some(format!(
+                    "{name} needs {role} at {given}, which is uninstalled; install that again, give other addresses with --set, or \
+                     upgrade with --force"
+                ));
+            }
+            given.to_owned()
+        });
+        missing.filter(|_| self.forced.is_none()).map_or(Ok(()), |why| Err(Error::Invalid(why)))
     }
 
     /// The present addresses that differ from those in the options.

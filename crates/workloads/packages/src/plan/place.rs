@@ -147,6 +147,9 @@ impl<'a> Survey<'a> {
         let volume = match agent.state() {
             AgentState::Away => return Some(format!("its agent {host} is not connected")),
             _ if self.is_moving(id) => return Some(format!("its volume {claim} is being moved")),
+            AgentState::Open if let Some(why) = &agent.problem => {
+                return Some(format!("its agent {host} cannot start tasks: {why}"));
+            }
             AgentState::Open if needs_volume => self.volume(id),
             AgentState::Open => return None,
             _ if needs_volume => {
@@ -357,6 +360,14 @@ impl<'a, 'b> Placer<'a, 'b> {
             _ if excluded.is_empty() => Err("the cluster has no agent".into()),
             _ => Err(format!("every agent {}", Vec::from_iter(excluded).join(", or "))),
         }
+    }
+
+    /// Whether an agent other than `home` could take the pod, if it were empty and in service.
+    pub(crate) fn could_leave(&self, id: &PodId, home: AgentId) -> bool {
+        let fit = self.fit(id);
+        self.cluster
+            .agents()
+            .any(|it| it.id != home && fit.could_use(it) && self.violation(id, &fit, it).is_none())
     }
 
     /// What a pod without a place needs, apart from an extra disk.

@@ -60,6 +60,12 @@ impl Installation {
         sample.pods.keys().map(one).collect::<Result<_, String>>().map_err(Error::Invalid)
     }
 
+    /// The agents on which pods of a type have a task.
+    pub fn homes(&self, kind: &str, actual: &Actual) -> Vec<AgentId> {
+        let own = actual.tasks.iter().filter(|(name, _)| name.package == self.name && name.pod.kind == kind);
+        Vec::from_iter(BTreeSet::from_iter(own.map(|(_, task)| task.agent)))
+    }
+
     /// The features that agents must have for the target release, by pod type.
     pub(crate) fn features(&self) -> BTreeMap<String, Vec<Requirement>> {
         let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
@@ -70,7 +76,7 @@ impl Installation {
     }
 
     /// Fills in the places and ports that are not known yet.
-    fn with_places(mut self, release: &Release) -> Self {
+    pub(crate) fn with_places(mut self, release: &Release) -> Self {
         for (id, pod) in self.pods.iter_mut().filter(|(_, pod)| pod.runs() || pod.place.is_some()) {
             let place =
                 pod.place.get_or_insert_with(|| Place { address: SAMPLE.0.into(), ..Place::default() });
@@ -125,7 +131,8 @@ impl Installation {
         }
         let changes = before.filter(|it| !it.is_uninstalled()).map(|it| self.changes(it)).unwrap_or_default();
         let destroys = self.destroys(before, actual);
-        Preview { fits: missing.is_empty(), missing: sentences, changes, destroys, ..self.needs() }
+        let loses = before.map(|before| self.losses(before, actual, now)).unwrap_or_default();
+        Preview { fits: missing.is_empty(), missing: sentences, changes, destroys, loses, ..self.needs() }
     }
 
     fn destroys(&self, before: Option<&Self>, actual: &Actual) -> Vec<String> {

@@ -87,6 +87,10 @@ pub struct Summary {
     pub disk_bytes: u64,
     /// What it waits for.
     pub waiting: Option<String>,
+    /// Each pod whose disk or volume is full, with the cause and the remedy.
+    pub cannot_write: Vec<String>,
+    /// By agent id, what is lost with its tasks there.
+    pub drain_loses: BTreeMap<String, Vec<String>>,
     /// The URL of its own web interface.
     pub ui: Option<String>,
     /// The number of the release that all pods are to run.
@@ -122,6 +126,8 @@ pub struct Detail {
     pub given: Value,
     /// The installations whose options name its pods.
     pub used_by: Vec<String>,
+    /// What an uninstall loses although it keeps the volumes.
+    pub uninstall_loses: Vec<String>,
     /// What its operator should know, or the author of the change that this is the response to.
     pub warnings: Vec<String>,
     /// Why the last update was undone.
@@ -216,6 +222,8 @@ pub struct Pod {
     pub pull_failures: u32,
     /// What its volume contains.
     pub data: Option<PodData>,
+    /// The cause and the remedy, if its disk or volume is full.
+    pub cannot_write: Option<String>,
 }
 
 /// A port of a pod that the package publishes.
@@ -284,6 +292,8 @@ pub struct Preview {
     pub changes: Vec<Change>,
     /// The volumes that the change destroys.
     pub destroys: Vec<String>,
+    /// What is lost with the tasks that the change stops. Clients ask for a confirmation.
+    pub loses: Vec<String>,
     /// What its author should know.
     pub warnings: Vec<String>,
 }

@@ -182,7 +182,8 @@ impl Survey<'_> {
             return !is_bound || (self.installation.definition(id).0.auto_replace && !is_last_copy);
         };
         let is_lost = self.actual.away_since_ms.get(&home).is_some_and(|since| since + AWAY_MS <= self.now);
-        let is_shut_out = agent.state() == AgentState::Closed && pod.runs() && self.tasks(id).is_empty();
+        let is_closed = agent.state() == AgentState::Closed || agent.problem.is_some();
+        let is_shut_out = is_closed && pod.runs() && self.tasks(id).is_empty();
         !is_bound && (is_lost || is_shut_out || agent.state() == AgentState::Draining)
     }
 

@@ -190,7 +190,7 @@ impl<'a> Survey<'a> {
         ready.min_by_key(|task| self.hook(id, HookKind::AfterRemove, task).1.is_none())
     }
 
-    fn drift(&self, id: &PodId, pod: &Pod) -> Drift {
+    pub(crate) fn drift(&self, id: &PodId, pod: &Pod) -> Drift {
         let (target, task) = (self.installation.target, self.task(id));
         if pod.place.is_none() && pod.release != target {
             return Drift::Restart;
@@ -262,6 +262,7 @@ impl<'a> Survey<'a> {
         };
         installation.pods[id].data == Data::Stale
             && self.can_rejoin(id)
+            && !self.yields_for_room(id)
             && self.failures(id, HookKind::CaughtUp) == 0
             && self.leader(&id.kind).is_some_and(knows_peers)
     }

@@ -5,6 +5,8 @@ use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 
 /// The first failure may be that of the connection to the agent.
 const ATTEMPTS: u32 = 2;
+/// With `failover`. These take 15 s, in which the leader's agent can report a full disk as the cause.
+const FAILOVER_ATTEMPTS: u32 = 7;
 
 impl Installation {
     /// Whether the leader has left, and its follower has yet to show that it has the last writes.
@@ -34,7 +36,7 @@ impl<'a> Survey<'a> {
             let continues =
                 !is_ordered && task.is_some_and(|it| matches!(it.state, TaskState::Running { .. }));
             leader.stopped = (leader.stopped && !continues) || (is_reachable && (is_ordered || is_drained));
-            leader.stopped &= !self.is_lost(&name) && !self.is_given_up(&name);
+            leader.stopped &= !self.is_lost(&name) && !self.is_given_up(&name) && !self.has_full_leader(kind);
         }
     }
 
@@ -47,6 +49,7 @@ impl<'a> Survey<'a> {
         let tasks = able.filter_map(|(id, _)| match named {
             Some(index) if index != id.index => None,
             Some(_) if !self.is_led(kind) => self.electable(id),
+            _ if self.takeover_at(id).is_some_and(|at_ms| at_ms <= self.now) => self.electable(id),
             _ => self.ready(id).filter(|_| named.is_some() || self.is_leaving(&leader.pod)),
         });
         tasks.min_by_key(|task| self.failures(&task.pod, HookKind::Follows))
@@ -56,7 +59,7 @@ impl<'a> Survey<'a> {
     /// hook. That needs a working leader, and must not keep a broken one in place.
     pub(crate) fn may_stop_for(&self, leader: &PodId, successor: &TaskName) -> bool {
         let is_named = self.installation.leaders[&leader.kind].successor.is_some();
-        self.is_done(&successor.pod, HookKind::Follows, Some(successor))
+        self.is_done(&successor.pod, self.successor_check(&leader.kind), Some(successor))
             || (is_named && !self.is_led(&leader.kind))
             || self.failures(leader, HookKind::Lead) > 0
     }
@@ -75,7 +78,16 @@ impl<'a> Survey<'a> {
 
     /// Whether a follower has failed to show that it has the last writes of its stopped leader.
     pub(crate) fn fails_switchover(&self, id: &PodId) -> bool {
-        self.failures(id, HookKind::BeforeSwitchover) >= ATTEMPTS
+        let most = if self.installation.fails_over(&id.kind) { FAILOVER_ATTEMPTS } else { ATTEMPTS };
+        self.failures(id, HookKind::BeforeSwitchover) >= most && !self.has_full_leader(&id.kind)
+    }
+
+    /// Whether a follower still retries that. Choosing the former leader would demote it.
+    pub(crate) fn retries_switchover(&self, id: &PodId) -> bool {
+        self.installation.fails_over(&id.kind)
+            && !self.installation.has_shared_log(&id.kind)
+            && !self.fails_switchover(id)
+            && self.probe(id) == HookKind::BeforeSwitchover
     }
 
     /// Whether a synchronous follower leaves the lead to a leader that only restarts: with `keep_lead`, or without a hook to show that.

@@ -34,7 +34,7 @@ impl Installation {
 impl Survey<'_> {
     pub(crate) fn lack_of_space(&self, id: &PodId) -> Option<String> {
         let (name, percent) = (&self.installation.name, self.volume(id)?.used_percent);
-        (percent >= WARNING_PERCENT).then(|| {
+        (percent >= WARNING_PERCENT && !self.is_full(id)).then(|| {
             format!("its volume is {percent}% full; raise its size with `proffer package upgrade {name}`, after `proffer volume move` if its disk is full")
         })
     }

@@ -46,7 +46,7 @@ pub(super) struct Cluster {
     pub holds_hooks: bool,
     /// How often the masters were restored from a backup.
     pub generation: u16,
-    actual: Actual,
+    pub actual: Actual,
     /// Numbers launches.
     last_id: u64,
 }
@@ -170,6 +170,20 @@ impl Cluster {
     pub(super) fn kill(&mut self, name: &TaskName) {
         self.actual.shut_down(name);
         self.set(name, ended("killed by an operator"));
+    }
+
+    /// A reboot, a drain or a preemption.
+    pub(super) fn interrupt(&mut self, name: &TaskName) {
+        self.actual.interrupted(name);
+        self.set(name, ended("the host rebooted"));
+    }
+
+    /// Makes the agent report its volumes as full, or as having room.
+    pub(super) fn set_full(&mut self, agent: AgentId, is_full: bool) -> &mut Self {
+        for volume in self.masters.volumes.values_mut().filter(|it| it.agent == agent) {
+            volume.full = is_full.then(|| proffer_types::volume::full("the disk", "nothing is free"));
+        }
+        self
     }
 
     pub(super) fn disconnect(&mut self, agent: AgentId, away: bool) -> &mut Self {

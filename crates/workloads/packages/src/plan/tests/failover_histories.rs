@@ -1,6 +1,7 @@
 //! Random histories of a pair with `failover`, in which deposed leaders keep running and hooks arrive late.
 //!
-//! Whichever task can acknowledge a write has all earlier ones. After the loss of one machine, writes resume without a command.
+//! Whichever task can acknowledge a write has all earlier ones. After the loss of one machine, or with one full disk, writes resume
+//! without a command.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -30,6 +31,8 @@ struct History {
     is_cut: bool,
     /// The machine without power.
     dead: Option<AgentId>,
+    /// The machines with a full disk, and whether that also keeps tasks from starting. Nothing can be written there.
+    full: BTreeMap<AgentId, bool>,
     /// All orders so far. Any of them can arrive again.
     orders: Vec<Hook>,
 }
@@ -39,8 +42,8 @@ impl History {
         let mut cluster = pair(&format!("{CHECKED}\n{FAILOVER}"));
         cluster.holds_hooks = true;
         let leaders = [(cluster.task("db-0").0.clone(), (0, true))].into();
-        let (volumes, acknowledged, orders) = Default::default();
-        Self { random, cluster, volumes, acknowledged, leaders, is_cut: false, dead: None, orders }
+        let (volumes, acknowledged, full, orders) = Default::default();
+        Self { random, cluster, volumes, acknowledged, leaders, is_cut: false, dead: None, full, orders }
     }
 
     fn below(&mut self, end: usize) -> usize {
@@ -54,6 +57,37 @@ impl History {
             .is_some_and(|task| Some(task.agent) != self.dead && task.state != TaskState::Starting)
     }
 
+    fn has_room(&self, name: &TaskName) -> bool {
+        !self.full.contains_key(&self.cluster.tasks[name].agent)
+    }
+
+    fn report_disks(&mut self) {
+        for id in [AgentId(1), AgentId(2)] {
+            self.cluster.set_full(id, self.full.contains_key(&id));
+            self.cluster.masters.agent(id).problem =
+                (self.full.get(&id) == Some(&true)).then(|| "no space".into());
+        }
+    }
+
+    /// An operator may react before the agent has reported it.
+    fn fill(&mut self, agent: AgentId) {
+        let is_machine = self.below(2) == 0;
+        self.full.insert(agent, is_machine);
+        let own = self.cluster.on(agent);
+        if own.iter().any(|it| self.leaders.contains_key(it)) {
+            match self.below(3) {
+                0 => self.order(&format!("db-{}", 1 - own[0].pod.index), Verb::Promote),
+                1 => self.cluster.masters.agent(agent).draining = true,
+                _ => {}
+            }
+        }
+        let reported_ms = self.cluster.now + 5_000;
+        for _ in 0..self.below(40) {
+            self.advance(usize::from(self.cluster.now < reported_ms));
+        }
+        self.report_disks();
+    }
+
     fn is_connected(&self, name: &TaskName) -> bool {
         self.runs(name)
             && self.cluster.masters.agents[&self.cluster.tasks[name].agent].state() != AgentState::Away
@@ -61,7 +95,8 @@ impl History {
 
     /// The leader that a task follows. It never returns to one that lacks acknowledged writes, which stands for an earlier term.
     fn source(&self, name: &TaskName) -> Option<&TaskName> {
-        let follows = !self.is_cut && self.runs(name) && !self.leaders.contains_key(name);
+        let follows =
+            !self.is_cut && self.runs(name) && self.has_room(name) && !self.leaders.contains_key(name);
         self.leaders.keys().find(|it| follows && self.runs(it) && it.pod != name.pod && self.is_complete(it))
     }
 
@@ -78,7 +113,7 @@ impl History {
         for (leader, (_, waits)) in self.leaders.clone() {
             let follower =
                 self.cluster.tasks.keys().find(|it| waits && self.source(it) == Some(&leader)).cloned();
-            if self.runs(&leader) && (!waits || follower.is_some()) {
+            if self.runs(&leader) && self.has_room(&leader) && (!waits || follower.is_some()) {
                 assert!(self.is_complete(&leader), "{leader} acknowledges a write without all earlier ones");
                 self.acknowledged.insert(self.acknowledged.len() as u64);
                 follower.iter().chain([&leader]).for_each(|name| self.complete(name));
@@ -105,6 +140,10 @@ impl History {
                 *known = order.max(*known);
                 *known == order
             }
+            // A leader cannot write its last record to a full disk.
+            "has_end" => self.full.is_empty(),
+            // A check that writes may still fit into space that the leader has allocated.
+            "follow" if !self.full.is_empty() && self.random % 2 == 1 => false,
             "follow" => {
                 self.source(name).is_some_and(|it| self.leaders[it].1).then(|| self.complete(name)).is_some()
             }
@@ -169,11 +208,15 @@ impl History {
 
     fn heal(&mut self) {
         self.cluster.log.push("> heal".into());
-        self.dead.take().into_iter().for_each(|agent| self.crash(agent));
+        for name in self.dead.take().map(|agent| self.cluster.on(agent)).unwrap_or_default() {
+            self.cluster.interrupt(&name);
+        }
         self.is_cut = false;
+        self.full.clear();
+        self.report_disks();
         for id in [AgentId(1), AgentId(2)] {
             let agent = self.cluster.masters.agent(id);
-            agent.contact = Contact::Normal;
+            (agent.contact, agent.draining) = (Contact::Normal, false);
             if std::mem::take(&mut agent.disconnected) {
                 self.cluster.set_away(id, false);
             }
@@ -182,7 +225,7 @@ impl History {
 
     fn disturb(&mut self) {
         let (kind, agent, pod) =
-            (self.below(10), AgentId(1 + self.below(2) as u64), ["db-0", "db-1"][self.below(2)]);
+            (self.below(12), AgentId(1 + self.below(2) as u64), ["db-0", "db-1"][self.below(2)]);
         self.cluster.log.push(format!("> disturbance {kind} of {agent:?} or {pod}"));
         match kind {
             0 => self.silence(agent),
@@ -202,6 +245,7 @@ impl History {
                 let agent = self.cluster.masters.agent(agent);
                 (agent.disconnected, agent.contact) = (true, Contact::Restarting);
             }
+            10 | 11 => self.fill(agent),
             6 => {
                 let (motto, count) = (["a", "b"][self.below(2)], 1 + self.below(2));
                 self.update(&json!({"motto": motto, "controllers": count}));
@@ -241,6 +285,12 @@ impl History {
                 if self.below(4) == 0 { self.heal() } else { self.disturb() }
             }
             self.pause();
+            if !self.full.is_empty() {
+                self.advance(200);
+                let leaders = self.leaders.len();
+                self.advance(200);
+                assert_eq!(self.leaders.len(), leaders, "the lead keeps moving");
+            }
             self.heal();
             self.update(&json!({"controllers": 2}));
             ["db-0", "db-1"].into_iter().for_each(|pod| self.order(pod, Verb::Start));

@@ -101,3 +101,19 @@ fn an_update_whose_pod_never_becomes_ready_is_rolled_back() {
     let detail = cluster.run().detail();
     assert!(detail.summary.settled && detail.rolled_back.unwrap().starts_with("db-1 was not ready"));
 }
+
+#[test]
+fn reboots_are_no_failures_of_an_update() {
+    let mut cluster = pair("");
+    cluster.stored = Some(cluster.updated(&json!({"motto": "new"})));
+    let mut reboots = 0;
+    while cluster.event() {
+        let starting = cluster.tasks.iter().find(|(_, it)| it.state == crate::plan::TaskState::Starting);
+        if let Some(name) = starting.map(|(name, _)| name.clone()).filter(|_| reboots < 4) {
+            cluster.interrupt(&name);
+            reboots += 1;
+        }
+    }
+    let detail = cluster.detail();
+    assert_eq!((detail.rolled_back, detail.pods[1].failures, reboots), (None, 0, 4));
+}
