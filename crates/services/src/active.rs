@@ -206,12 +206,13 @@ impl Active {
         let store = Store::open(handle.clone()).await?;
         let mut launcher = Launcher::default();
         launcher.cluster_version = admin.cluster_version().await?;
+        let is_from_0_5 = store.upgrade(0).await? < proffer_types::level::V0_6;
         store.upgrade(launcher.cluster_version).await?;
         crate::teardown::complete(&store, &options, &views).await?;
         let filter = TaskFilter { framework: Some(identity.framework), ..TaskFilter::default() };
         let (loaded, task_rows, listing) =
             tokio::join!(services::load(&store, options), admin.tasks(&filter), crate::observe::list(&admin));
-        let desired = loaded?;
+        let (mut desired, task_rows) = (loaded?, task_rows?);
         let claims = edge::calls::load(&store).await?;
         let term = Term { handle: handle.clone(), admin: admin.clone(), store: store.clone(), outcomes };
         let (packages, engine) = Packages::start(&term, &views).await?;
@@ -220,7 +221,11 @@ impl Active {
         let (cell, now) = (identity.cluster.tag(), now_ms());
         let (mut tasks, mut agents) = (Tasks::new(u128::from_be_bytes(seed), cell), Agents::default());
         agents.replace(&mut tasks.actual, listing?.0);
-        tasks.restore(&desired, &views, &task_rows?, now);
+        tasks.restore(&desired, &views, &task_rows, now);
+        let stored = desired.clone();
+        if is_from_0_5 {
+            desired.recall_host_names(&tasks.actual, crate::tasks::started(&task_rows));
+        }
         let (jobs, scheduler) = crate::jobs::Link::start(&term, &views, tasks.actual.cluster()).await?;
         edge.exposure().into_iter().for_each(|warning| warn!("{warning}"));
         let mut settings = edge::settings::Reader::new(term.clone(), &edge);
@@ -279,12 +284,12 @@ impl Active {
             offers: Offers::new(orders_in),
             edge,
             edge_calls,
-            stored: desired.clone(),
+            must_commit: !desired.writes_since(&stored).is_empty(),
+            stored,
             desired,
             unsaved: Vec::new(),
             is_committing: false,
             replies: Vec::new(),
-            must_commit: false,
             retry_commit_ms: 0,
             must_isolate: false,
             changes,
@@ -369,7 +374,7 @@ impl Active {
             Outcome::Agents(cluster) => return Ok(self.agents.replace(&mut self.tasks.actual, cluster)),
             Outcome::Obstacles(found) => self.tasks.actual.obstacles = Arc::new(found),
             Outcome::Scaling(notes) => self.tasks.actual.scaling = Arc::new(notes),
-            Outcome::Upgraded => self.launcher.cluster_version = proffer_types::level::V0_5,
+            Outcome::Upgraded => self.launcher.cluster_version = proffer_types::level::KNOWN,
             Outcome::Converted => self.agents.refresh.notify_one(),
             Outcome::Refused(purpose, refusal) => {
                 if refusal.cause == Cause::VolumeChanged {
@@ -399,7 +404,9 @@ impl Active {
         }
         for failure in std::mem::take(&mut self.tasks.failures) {
             info!(task = %failure.task, host = failure.host, cause = failure.message, "task failed");
-            self.metrics.failures.add(&[], 1.0);
+            if !failure.is_reboot {
+                self.metrics.failures.add(&[], 1.0);
+            }
             self.desired.record_failure(failure.clone());
             self.unsaved.push(failure);
         }
@@ -446,7 +453,8 @@ impl Active {
         after(if placed > 0 { 0 } else { wake.max(if is_storing { 100 } else { 1 }) })
     }
 
-    fn view(&self, desired: Desired) -> View {
+    fn view(&self, mut desired: Desired) -> View {
+        desired.defaults = self.tasks.actual.cluster().defaults;
         let (actual, checks) = (self.tasks.actual.clone(), self.tasks.checks.clone());
         let last = self.views.borrow();
         let edge = Arc::new(self.edge.status(&actual, now_ms()));

@@ -57,17 +57,18 @@ impl Launcher {
         };
         self.placed = launches.len();
         let mut drafts = Vec::from_iter(held.chunks(1).map(Draft::new));
-        for launch in &launches {
+        for mut launch in launches {
             let (offer, draft) = (&held[launch.offer], &mut drafts[launch.offer]);
             if draft.is_full() {
                 tasks.actual.forget(&launch.instance);
                 continue;
             }
+            let name = launch.name_host(desired, &mut tasks.actual);
             let ids = Vec::from_iter(launch.tasks.iter().map(|task| task.id.clone()));
             let purpose = Purpose::Instance(offer.agent, ids.clone());
             // One invalid spec would make the leader refuse the whole call, with the launches of other services.
             if let Err(message) =
-                draft.add(purpose, |stock| steps(offer, launch, stock, tasks, self.cluster_version))
+                draft.add(purpose, |stock| steps(offer, &launch, &name, stock, tasks, self.cluster_version))
             {
                 tasks.refuse(desired, &ids, offer.agent, &message, now);
             } else if let Some(instance) = tasks.actual.instance(&launch.instance).cloned() {
@@ -111,6 +112,7 @@ pub(crate) fn on_refused(purpose: Purpose, refusal: Refusal, desired: &Desired, 
 fn steps(
     offer: &Offer,
     launch: &planner::Launch,
+    host_name: &str,
     stock: &mut Stock,
     tasks: &Tasks,
     cluster_version: u32,
@@ -133,7 +135,7 @@ fn steps(
         }
         if launch.service.spec.is_bridge() && spec.container.hostname.is_empty() {
             // With the node's name, the container could not resolve that name to the node.
-            spec.container.hostname = format!("{:012x}", launch.instance.uuid & 0xffff_ffff_ffff);
+            host_name.clone_into(&mut spec.container.hostname);
         }
         if let Some(digest) = tasks.digests.of(&launch.service, &placed.id) {
             spec.container.image += &format!("@{digest}");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Parser;
+use proffer_client::admin::DrainOptions;
 use proffer_client::{EventStream, Handle, Options, Scheduler};
 use proffer_deployments::Request;
 use proffer_marathon::{PathId, parse_app};
@@ -106,6 +107,66 @@ fn services_recover_from_every_fault() {
     }
 }
 
+async fn define_broker(store: Store) -> Fallible {
+    let app = json!({"id": "/mq", "cmd": "serve", "instances": 2, "networks": [{"mode": "container/bridge"}],
+        "container": {"volumes": [{"containerPath": "data", "persistent": {"size": 100}}]}});
+    deploy(&store, &[app]).await
+}
+
+#[test]
+fn replicas_keep_their_host_names_through_every_fault() {
+    let names = Arc::new(std::sync::Mutex::new(Vec::new()));
+    let seen = Arc::clone(&names);
+    scenario(define_broker)
+        .program(move |order| {
+            seen.lock().unwrap().push(order.spec.container.hostname.clone());
+            proffer_testkit::Program::Service
+        })
+        .goal("two brokers", |state| {
+            state.running().count() == 2 && state.stored("state/hostnames:mq").is_some()
+        })
+        .check([1]);
+    let names = names.lock().unwrap().clone();
+    assert!(names.len() > 4 && BTreeSet::from_iter(&names).len() == 2, "{names:?}");
+}
+
+/// Drains the agent of a database, with a deadline that the test never reaches.
+async fn drain_database(masters: Vec<String>) -> Fallible {
+    let admin = proffer_client::AdminClient::new(&masters);
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if let Some(task) = admin
+            .tasks(&Default::default())
+            .await?
+            .iter()
+            .find(|it| it.name == "db" && it.started_ms.is_some())
+        {
+            let options =
+                DrainOptions { deadline_ms: 3_600_000, grace_max_ms: None, remove: false, window: None };
+            return Ok(admin.drain_agent(task.agent, &options).await?);
+        }
+    }
+}
+
+#[test]
+fn a_drain_does_not_wait_for_its_deadline_to_stop_a_database() {
+    let instance = |masters: Vec<String>| async move {
+        let (handle, _events) = subscribe(&masters).await?;
+        Box::pin(define(Store::open(handle.clone()).await?)).await?;
+        handle.step_down().await;
+        tokio::try_join!(Box::pin(daemon(masters.clone())), Box::pin(drain_database(masters))).map(drop)
+    };
+    Scenario::new(instance)
+        .chaos_for(Duration::ZERO)
+        .allow(proffer_testkit::Kind::LeakedReservation)
+        .goal("one of two databases has stopped", |state| {
+            let stopped =
+                state.runs().iter().filter(|run| !run.running && run.task.as_str().starts_with("db"));
+            (stopped.count(), of(state, "db").count(), of(state, "web").count()) == (1, 1, 5)
+        })
+        .check([0]);
+}
+
 async fn install(store: Store) -> Fallible {
     let plan = "[pod.node]\ncount = 3\ncpus = 0.5\nmem = 64\nargv = ['serve']\nvolume = { path = 'data', size = 10 }";
     let files = [("package.json", r#"{"name": "db", "version": "1"}"#), ("plan.toml", plan)];
@@ -144,7 +205,7 @@ async fn meet_format(masters: Vec<String>, format: &str, is_known: bool) -> Fall
     drop(running.take_if(|_| is_known));
     let (successor, _events) = subscribe(&masters).await?;
     match is_known {
-        true => assert_eq!(successor.get_state("format").await?[0].value, b"2"),
+        true => assert_eq!(successor.get_state("format").await?[0].value, b"3"),
         false => assert_eq!(successor.get_state("").await?, before),
     }
     Ok(())
@@ -152,7 +213,7 @@ async fn meet_format(masters: Vec<String>, format: &str, is_known: bool) -> Fall
 
 #[test]
 fn an_earlier_format_is_raised_and_a_later_one_is_left_to_a_standby() {
-    for (format, is_known) in [("1", true), ("3", false)] {
+    for (format, is_known) in [("1", true), ("4", false)] {
         let done = Rc::new(Cell::new(false));
         let seen = Rc::clone(&done);
         let instance = move |masters| {

@@ -175,6 +175,15 @@ impl Tasks {
     }
 }
 
+/// The instances that have run, newest first.
+pub(crate) fn started(rows: &[TaskRow]) -> impl Iterator<Item = (proffer_deployments::InstanceId, AgentId)> {
+    let rows =
+        BTreeMap::from_iter(rows.iter().filter(|row| row.started_ms.is_some()).map(|row| (row.launch, row)));
+    rows.into_values()
+        .rev()
+        .filter_map(|row| Some((row.task_id.as_str().parse::<TaskId>().ok()?.instance, row.agent)))
+}
+
 /// `None` if the task is not an instance of a service.
 fn report(view: &TaskView, at_ms: u64) -> Option<Report> {
     let status = &view.status;

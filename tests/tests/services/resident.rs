@@ -180,7 +180,7 @@ async fn an_instance_follows_its_volumes_off_a_drained_agent() {
     prints(&services, &["ab"]).await;
     let (task, agents) = (services.api.running("/db").await.remove(0), run(&services, "agent list -q").await);
     let (from, to): (Vec<_>, Vec<_>) = agents.lines().partition(|it| task["slaveId"] == *it);
-    run(&services, &format!("agent drain {}", from[0])).await;
+    run(&services, &format!("agent drain {} --wait", from[0])).await;
     run(&services, &format!("volume move services/db.0.wal --to {}", to[0])).await;
     prints(&services, &["aabb"]).await;
     holds(&services, (2, 1)).await;

@@ -244,7 +244,7 @@ pub(crate) struct AddArgs {
 }
 
 #[derive(Debug, Args)]
-#[command(group(clap::ArgGroup::new("fields").required(true).multiple(true).args(["image", "env", "unset_env", "cpus", "mem", "pull"])))]
+#[command(group(clap::ArgGroup::new("fields").required(true).multiple(true).args(["image", "env", "unset_env", "cpus", "mem", "pull", "rebalance"])))]
 pub(crate) struct UpdateArgs {
     #[command(flatten)]
     pub(crate) id: ServiceId,
@@ -263,6 +263,9 @@ pub(crate) struct UpdateArgs {
     /// Memory per instance, as in 512MiB.
     #[arg(short, long, alias = "memory", value_name = "SIZE", value_parser = parse::size)]
     pub(crate) mem: Option<u64>,
+    /// Whether stateless instances that share a machine spread again by themselves. Restarts nothing.
+    #[arg(long, value_name = "BOOL")]
+    pub(crate) rebalance: Option<bool>,
     /// The container to change in a pod that has several.
     #[arg(short, long, value_name = "NAME")]
     pub(crate) container: Option<String>,
@@ -342,6 +345,9 @@ pub(crate) struct ServiceRunArgs {
     /// Number of instances.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) instances: u32,
+    /// Whether stateless instances that share a machine spread again by themselves [default: true, with the defaults of 0.6].
+    #[arg(long, value_name = "BOOL")]
+    pub(crate) rebalance: Option<bool>,
     /// Give each instance a persistent volume of its own, as in /data=10GiB. May be repeated.
     #[arg(long = "persistent", value_name = "PATH=SIZE", value_parser = claim)]
     pub(crate) claims: Vec<(String, u64)>,

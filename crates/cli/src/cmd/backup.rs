@@ -9,8 +9,9 @@ use bytes::Bytes;
 use proffer_client::backups::{BackupPiece, BackupReader, VolumeTotals};
 use proffer_client::interactive::DATA_BYTES_MAX;
 use proffer_client::orders::CreateVolumeRequest;
+use proffer_marathon::VolumeMount;
 use proffer_records::Volume;
-use proffer_types::volume::{Labels, VolumeState};
+use proffer_types::volume::{Labels, VolumeState, check_labels};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -131,6 +132,7 @@ fn report(out: &Out, done: &str, volume: &Volume, path: &Path, totals: VolumeTot
 /// What an agent writes into the first pax header of a backup.
 #[derive(Debug, PartialEq, Deserialize)]
 struct About {
+    volume: Option<String>,
     bytes: u64,
     shared: bool,
     labels: Labels,
@@ -224,6 +226,8 @@ async fn target(cluster: &Cluster, args: &RestoreArgs, about: Option<About>) -> 
         Some(given) => Some(volume::agent(cluster, given).await?.0),
         None => None,
     };
+    let origin =
+        about.as_ref().and_then(|it| it.labels.get(VolumeMount::ORIGIN).or(it.volume.as_ref())).cloned();
     let replaced = match volume::read(cluster, name).await {
         Ok(mut old)
             if matches!(
@@ -234,7 +238,7 @@ async fn target(cluster: &Cluster, args: &RestoreArgs, about: Option<About>) -> 
             let own =
                 about.iter().flat_map(|it| it.labels.clone()).filter(|(key, _)| key.starts_with(DATA_LABELS));
             old.row.labels.extend(own);
-            Some(About { bytes: old.size_bytes, shared: old.shared, labels: old.row.labels })
+            Some(About { volume: None, bytes: old.size_bytes, shared: old.shared, labels: old.row.labels })
         }
         Ok(old) if old.state == VolumeState::Destroying => None,
         Ok(existing) => {
@@ -261,7 +265,14 @@ async fn target(cluster: &Cluster, args: &RestoreArgs, about: Option<About>) -> 
         let what = format!("{} was not written by proffer, so its size is unknown", args.file.display());
         return Err(Failure::new(Code::Usage, what).next("give the new volume's size with --size"));
     };
-    let (shared, labels) = like.map(|like| (like.shared, like.labels)).unwrap_or_default();
+    let (shared, mut labels) = like.map(|like| (like.shared, like.labels)).unwrap_or_default();
+    // Services find the host name that belongs to the data by it.
+    if let Some(origin) = origin {
+        labels.insert(VolumeMount::ORIGIN.into(), origin.clone());
+        if origin == name.to_string() || check_labels(&labels).is_err() {
+            labels.remove(VolumeMount::ORIGIN);
+        }
+    }
     let create = CreateVolumeRequest {
         name: name.to_string(),
         size_bytes,

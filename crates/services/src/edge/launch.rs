@@ -102,7 +102,7 @@ pub(super) fn executor_id() -> ExecutorId {
 }
 
 /// A service may have the same name, so the ids of instances are ruled out.
-pub(super) fn is_router(task: &TaskId) -> bool {
+pub(crate) fn is_router(task: &TaskId) -> bool {
     task.as_str().starts_with(NAME) && task.as_str().parse::<proffer_deployments::TaskId>().is_err()
 }
 

@@ -15,14 +15,15 @@ use std::sync::Arc;
 
 use crate::router::{Claims, Generation, Report, Routes, Table, has_labels};
 use proffer_client::{Offer, TaskView};
+use proffer_cluster::DrainStage;
 use proffer_deployments::{Actual, Desired, Instance, InstanceId, Plan, Route, State, Stop, Task};
 use proffer_marathon::{PathId, Service, Spec, Version};
 use proffer_types::team::EDGE_ROLE;
 use proffer_types::{AgentId, Role, SessionId, TaskId, TaskState};
 
 use calls::Call;
-pub(crate) use launch::EdgeConfig;
 pub use launch::run_router;
+pub(crate) use launch::{EdgeConfig, is_router};
 pub use status::EdgeStatus;
 
 /// A router that has not confirmed a table after this time is not waited for.
@@ -160,7 +161,7 @@ impl Edge {
 
     /// Takes the status of any task of the framework.
     pub(crate) fn on_task(&mut self, view: &TaskView, now: u64) {
-        if !launch::is_router(&view.task) {
+        if !is_router(&view.task) {
             return;
         }
         let (agent, state) = (view.agent, view.status.state);
@@ -331,16 +332,20 @@ impl Edge {
         timeouts.fold(DRAIN_MS, u64::max).min(DRAIN_MAX_MS)
     }
 
-    /// The draining agents whose instances have left, if a router elsewhere can take their clients.
+    /// The draining agents whose instances have left, if a router elsewhere can take their clients, or none ever could.
     fn vacated(&self, actual: &Actual) -> Vec<AgentId> {
         let stays = |(agent, router): (&AgentId, &Router)| {
             actual.agent(*agent).is_some_and(|it| it.takes_tasks())
                 && router.may_serve()
                 && router.report.as_ref().is_some_and(|it| it.serving)
         };
+        let is_last = |agent: &AgentId| {
+            actual.agent(*agent).is_some_and(|it| it.is_drained_to(DrainStage::Packages))
+                && actual.agents().all(|it| it.id == *agent || it.edge_pool().is_none())
+        };
         let is_vacated = |agent: &AgentId| {
             actual.agent(*agent).is_some_and(|it| it.draining)
-                && self.routers.iter().any(stays)
+                && (self.routers.iter().any(stays) || is_last(agent))
                 && actual.all_instances().all(|it| it.agent != *agent)
         };
         self.routers.keys().copied().filter(is_vacated).collect()

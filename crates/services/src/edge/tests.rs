@@ -278,6 +278,20 @@ fn a_router_leaves_a_draining_agent_once_another_one_serves() {
 }
 
 #[test]
+fn the_only_router_leaves_a_draining_agent_last() {
+    let mut bench = Bench::new(State::Running);
+    bench.actual.forget(&bench.instance);
+    for (drain_stage, expected) in [(DrainStage::Others, false), (DrainStage::Packages, true)] {
+        bench.actual.set_agent(Agent {
+            draining: true,
+            drain_stage,
+            ..bench.actual.agent(AGENT).unwrap().clone()
+        });
+        assert_eq!(bench.edge.vacated(&bench.actual) == [AGENT], expected);
+    }
+}
+
+#[test]
 fn a_route_may_be_withdrawn_on_purpose_but_not_by_a_typo() {
     let mut bench = Bench::new(State::Running);
     bench.turn(DRAIN_MS);

@@ -44,10 +44,22 @@ pub struct Agent {
     pub draining: bool,
     /// Whether the drain's deadline has passed.
     pub overdue: bool,
+    pub drain_stage: DrainStage,
     /// Whether it takes no new tasks, but keeps those that it has.
     pub closed: bool,
     /// The wall time at which the drain for its next announced maintenance begins.
     pub maintenance_ms: Option<u64>,
+}
+
+/// Whose turn it is to leave a draining agent. What cannot move serves until its turn or the deadline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DrainStage {
+    /// Jobs or other frameworks still have tasks there, or the drain is for a window that has not begun.
+    #[default]
+    Others,
+    Services,
+    /// Only pods of packages and the edge proxy are left.
+    Packages,
 }
 
 /// The most severe of an agent's conditions.
@@ -77,6 +89,11 @@ impl Agent {
     /// Whether its offers can be expected. A short disconnect only delays them.
     pub fn takes_tasks(&self) -> bool {
         !(self.is_silent() || self.draining || self.closed)
+    }
+
+    /// Whether its drain has reached `stage`, and it can be told to stop tasks.
+    pub fn is_drained_to(&self, stage: DrainStage) -> bool {
+        self.state() == AgentState::Draining && self.drain_stage >= stage
     }
 
     /// Whether it is suspect or unreachable.

@@ -202,6 +202,12 @@ impl<'a> Fit<'a> {
         shorts
     }
 
+    /// Whether the next instance could run on `agent` if that were empty and in service.
+    pub fn could_use(&self, agent: &Agent) -> bool {
+        let passes = |short: &Short| matches!(short, Short::Unreachable | Short::Maintenance | Short::Unable);
+        self.lacks(agent, &agent.total).iter().all(passes)
+    }
+
     /// Everything that keeps the next instance off `agent`, which has `pools` available.
     pub fn lacks(&self, agent: &Agent, pools: &Pools) -> Vec<Short<'a>> {
         let mut shorts = Vec::new();

@@ -16,10 +16,11 @@ pub mod testing;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use agent::{Agent, AgentState};
+pub use agent::{Agent, AgentState, DrainStage};
 pub use demand::{Need, Requests, tag};
 pub use fit::{Fit, Short};
 pub use proffer_types::AgentId;
+pub use proffer_types::settings::Defaults;
 pub use requirement::Requirement;
 pub use resources::{Accepts, Pools, Scalars, Usable, add, pool, pools, port_ranges, quantities, scalars};
 pub use shortfall::{Miss, Misses, space_for};
@@ -33,6 +34,8 @@ pub struct Cluster {
     pub volumes: Arc<BTreeMap<String, Volume>>,
     /// The others, which are unclaimed or being destroyed.
     pub copies: Arc<Vec<Volume>>,
+    /// What a definition gets when it is first stored.
+    pub defaults: Defaults,
 }
 
 impl Cluster {
@@ -52,7 +55,12 @@ impl Cluster {
                 volumes.insert(volume.name.clone(), volume);
             }
         }
-        Self { agents: Arc::new(agents), volumes: Arc::new(volumes), copies: Arc::new(copies) }
+        Self {
+            agents: Arc::new(agents),
+            volumes: Arc::new(volumes),
+            copies: Arc::new(copies),
+            defaults: Defaults::default(),
+        }
     }
 
     pub fn agent(&self, id: AgentId) -> Option<&Agent> {

@@ -8,6 +8,7 @@ use proffer_marathon::{Claim, PathId, Version};
 use proffer_types::Reason;
 
 use crate::ids::scramble;
+use crate::rebalance::is_steady;
 use crate::sharing::{Affinity, Sharing};
 use crate::volumes::{Volumes, by_owner};
 use crate::{
@@ -50,6 +51,10 @@ pub struct Actual {
     pub scaling: Arc<BTreeMap<PathId, String>>,
     /// For services whose old instances wait for a silent edge proxy: its agent. Only explanations use this.
     pub awaited_proxies: BTreeMap<PathId, AgentId>,
+    /// Since when each agent has been in service without interruption, as far as this term has seen.
+    pub(crate) steady_since_ms: Arc<BTreeMap<AgentId, u64>>,
+    /// When instances that share an agent are next examined.
+    pub(crate) next_search_ms: u64,
     entropy: u128,
 }
 
@@ -104,8 +109,10 @@ impl Actual {
             _ => false,
         };
         instance.tasks[at].bystander = matches!(reason, Some(Reason::GroupEnded | Reason::GroupNotStarted));
+        let is_reboot = reason == Some(Reason::HostRebooted);
         let failure = failed.then(|| {
             let message = instance.tasks[at].message.clone();
+            let had_settled = instance.tasks[at].started_ms.is_some_and(|since| at_ms >= since + 10_000);
             Failure {
                 task,
                 agent,
@@ -113,7 +120,10 @@ impl Actual {
                 state,
                 message: if message.is_empty() { word } else { message },
                 at_ms,
-                had_settled: instance.tasks[at].started_ms.is_some_and(|since| at_ms >= since + 10_000),
+                had_settled,
+                had_served: instance.tasks[at].was_healthy
+                    || (had_settled && reason != Some(Reason::Unhealthy)),
+                is_reboot,
                 has_exited: state == State::Finished
                     || matches!(reason, Some(Reason::ExitCode | Reason::Signal | Reason::OutOfMemory)),
             }
@@ -123,6 +133,9 @@ impl Actual {
                 Arc::make_mut(&mut self.last_ran).insert((id.service.clone(), id.config()), agent);
             }
             self.forget(&id);
+        }
+        if is_reboot {
+            Arc::make_mut(&mut self.steady_since_ms).remove(&agent);
         }
         failure
     }
@@ -167,6 +180,12 @@ impl Actual {
                 instance.stop = Some(Stop::Killed);
             }
         }
+        let steady = || self.agents().filter(|it| is_steady(it)).map(|it| it.id);
+        if !steady().eq(self.steady_since_ms.keys().copied()) {
+            let since = |id| (id, self.steady_since_ms.get(&id).copied().unwrap_or(now));
+            self.steady_since_ms = Arc::new(steady().map(since).collect());
+        }
+        self.next_search_ms = plan.next_search_ms;
         self.chores.clone_from(&plan.chores);
         self.sharing.clone_from(&plan.sharing);
         let mut before = std::mem::take(&mut self.waiting);

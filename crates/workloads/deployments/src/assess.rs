@@ -9,6 +9,7 @@ use crate::desired::Delay;
 use crate::instance::Fitness;
 use crate::order::is_blocked;
 use crate::pinned::Pin;
+use crate::rebalance::Move;
 use crate::resident::Residents;
 use crate::rolling::{Bounds, Counts, step};
 use crate::{
@@ -41,7 +42,7 @@ fn min_healthy_ms(spec: &Spec) -> u64 {
 }
 
 /// Whether a replacement may start while the instance is possibly still running.
-fn is_replaced_early(spec: &Spec) -> bool {
+pub(crate) fn is_replaced_early(spec: &Spec) -> bool {
     let strategy = spec.upgrade_strategy();
     let stops_first =
         strategy.maximum_over_capacity.mul_ceil(1) == 0 && strategy.minimum_health_capacity.mul_floor(1) == 0;
@@ -127,9 +128,11 @@ pub(crate) struct Assessment<'a> {
     pub residents: Residents,
     /// The pins as they should be stored.
     pub pins: Vec<Pin>,
+    /// The move as it should be stored.
+    pub moving: Option<Move>,
     pub desired: &'a Desired,
     pub actual: &'a Actual,
-    now: u64,
+    pub now: u64,
 }
 
 /// Instances that are replaced as a unit.
@@ -193,6 +196,7 @@ pub(crate) fn assess_with<'a>(
         wake_ms: None,
         residents: Residents::default(),
         pins: Vec::new(),
+        moving: desired.facts.get(id).and_then(|facts| facts.moving),
         desired,
         actual,
         now,
@@ -250,7 +254,7 @@ impl<'a> Assessment<'a> {
     }
 
     /// Whether `at_ms` has come. If not, asks to be woken then.
-    fn is_due(&mut self, at_ms: u64) -> bool {
+    pub(crate) fn is_due(&mut self, at_ms: u64) -> bool {
         if at_ms > self.now {
             self.wake_at(at_ms);
         }
@@ -362,6 +366,9 @@ impl<'a> Assessment<'a> {
             }
             if self.is_pinned() {
                 return self.converge_pinned(target, size);
+            }
+            if self.continue_move(target) {
+                return;
             }
             let calm = |it: &Member| it.current && it.is_active() && !it.draining;
             if self.members.len() == size as usize && self.members.iter().all(calm) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use proffer_cluster::Defaults;
 use proffer_marathon::{GroupSettings, Invalid, PathId, Service, Spec, Tree, team_of};
 
 use crate::assess::assess;
@@ -312,8 +313,16 @@ impl Desired {
         self.deployment(id).ok_or_else(|| Refusal::UnknownDeployment(id.to_owned()))
     }
 
-    fn deploy(&self, target: Tree, request: &Request, reverts: Option<String>) -> Submitted {
+    fn deploy(&self, mut target: Tree, request: &Request, reverts: Option<String>) -> Submitted {
         let mut changed = target.changed_since(&self.tree);
+        for id in changed.iter().filter(|id| self.tree.get(id).is_none()) {
+            let restored = self.last_known(id).filter(|_| reverts.is_some());
+            if restored.map_or(self.defaults >= Defaults::V0_6, |it| it.has_0_6_defaults)
+                && let Some(new) = target.get(id)
+            {
+                target.insert(Arc::new(Service { has_0_6_defaults: true, ..Service::clone(new) }));
+            }
+        }
         changed.extend(
             request.named.iter().filter(|id| self.is_held(id) && self.last_known(id).is_some()).cloned(),
         );

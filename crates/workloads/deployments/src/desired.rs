@@ -3,12 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use proffer_cluster::Defaults;
 use proffer_marathon::{Edit, Options, PathId, Service, Tree, Version};
 use serde::{Deserialize, Serialize};
 
 use crate::directories::Released;
 use crate::exits::Exits;
+use crate::host_names::HostName;
 use crate::pinned::Pin;
+use crate::rebalance::Move;
 use crate::resident::Residency;
 use crate::{AgentId, Change, Deployment, Ended, Failure, InstanceId};
 
@@ -16,8 +19,12 @@ use crate::{AgentId, Change, Deployment, Ended, Failure, InstanceId};
 const ENDED_MAX: usize = 200;
 /// For how many agents the failures of a service are counted.
 const SUSPECTS_MAX: usize = 64;
-/// From this many failures on, an agent is avoided. A single one must not undo the spread of the instances.
+/// From this many failures on, other agents with as few instances are preferred.
 const SUSPECT_FAILURES: u32 = 2;
+/// After this many instances in a row have failed on an agent without serving, a further one there would spread nothing.
+const UNFIT_STARTS: u32 = 3;
+/// Failures on one agent within this time have one cause, and count once.
+const INCIDENT_MS: u64 = 500;
 /// Failures on an agent are forgotten this long after the last. It exceeds the default grace period and backoff.
 const SUSPECT_MS: u64 = 3_600_000;
 
@@ -55,6 +62,8 @@ pub(crate) struct Facts {
     /// Its number of instances before a teardown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub suspended: Option<u32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moving: Option<Move>,
 }
 
 impl Facts {
@@ -90,8 +99,18 @@ pub(crate) struct Suspect {
     config: Version,
     #[serde(with = "proffer_cluster::stored::AgentNumber")]
     agent: AgentId,
-    failures: u32,
+    pub failures: u32,
+    /// How many of the last ones had never served.
+    #[serde(default)]
+    failed_starts: u32,
     at_ms: u64,
+}
+
+impl Suspect {
+    /// Whether the configuration cannot start on the agent.
+    pub(crate) fn is_unfit(&self) -> bool {
+        self.failed_starts >= UNFIT_STARTS
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,6 +127,9 @@ pub struct Desired {
     pub(crate) deployments: Shared<String, Deployment>,
     pub(crate) facts: Shared<PathId, Facts>,
     pub(crate) failures: Shared<PathId, Failures>,
+    pub(crate) host_names: Shared<PathId, Vec<HostName>>,
+    /// What new services get. It is a setting of the cluster, and is not stored here.
+    pub defaults: Defaults,
     /// By version: those that instances still run, and those that a rollback may need.
     pub(crate) earlier: Shared<(PathId, Version), Service>,
     /// The deployment of each locked service. Derived from `deployments`.
@@ -201,6 +223,17 @@ impl Desired {
         if self.tree.get(&id).is_none() || known.is_some_and(|known| known.last.task == failure.task) {
             return;
         }
+        if failure.is_reboot {
+            // Clients take a failure during a deployment for the release's, and explanations quote the one that delays a launch.
+            let is_delayed = self.delay_until(&id).is_some_and(|until_ms| until_ms > failure.at_ms);
+            if self.deployment_of(&id).is_none() && !is_delayed && self.exited(&id).1 == 0 {
+                let (delays, suspects, exits) =
+                    known.map(|it| (it.delays.clone(), it.suspects.clone(), it.exits)).unwrap_or_default();
+                Arc::make_mut(&mut self.failures)
+                    .insert(id, Arc::new(Failures { last: failure, delays, suspects, exits }));
+            }
+            return;
+        }
         // Workers of Compose projects often exit on purpose, to be restarted.
         let is_routine = failure.had_settled
             && failure.has_exited
@@ -221,7 +254,13 @@ impl Desired {
         let (same, mut suspects): (Vec<Suspect>, Vec<Suspect>) =
             recent.partition(|it| (it.config, it.agent) == (config, agent));
         let failures = same.first().filter(|_| !is_routine).map_or(1, |it| it.failures.saturating_add(1));
-        suspects.push(Suspect { config, agent, failures, at_ms });
+        let failed_starts = if failure.had_served {
+            0
+        } else {
+            same.first().map_or(1, |it| it.failed_starts.saturating_add(1))
+        };
+        let incident = same.first().copied().filter(|it| at_ms.abs_diff(it.at_ms) < INCIDENT_MS);
+        suspects.push(incident.unwrap_or(Suspect { config, agent, failures, failed_starts, at_ms }));
         suspects.drain(..suspects.len().saturating_sub(SUSPECTS_MAX));
         let exits = self.exits_after(&failure);
         Arc::make_mut(&mut self.failures)
@@ -306,7 +345,7 @@ impl Desired {
     }
 
     /// The agents on which a configuration has failed repeatedly, and how often. Resident instances cannot move.
-    pub(crate) fn avoided(&self, service: &Service, now: u64) -> BTreeMap<AgentId, u32> {
+    pub(crate) fn avoided(&self, service: &Service, now: u64) -> BTreeMap<AgentId, Suspect> {
         let suspects = self.failures.get(service.id()).into_iter().flat_map(|failures| &failures.suspects);
         let counts = |it: &&Suspect| {
             it.config == service.last_config_change_at
@@ -314,7 +353,12 @@ impl Desired {
                 && now < it.at_ms + SUSPECT_MS
                 && !service.spec.is_resident()
         };
-        suspects.filter(counts).map(|it| (it.agent, it.failures)).collect()
+        suspects.filter(counts).map(|it| (it.agent, *it)).collect()
+    }
+
+    /// Until when a configuration counts as unable to start on an agent.
+    pub(crate) fn unfit_until_ms(&self, service: &Service, agent: AgentId) -> u64 {
+        self.avoided(service, 0).get(&agent).filter(|it| it.is_unfit()).map_or(0, |it| it.at_ms + SUSPECT_MS)
     }
 
     /// Oldest first.

@@ -29,6 +29,7 @@ fn status_of(actual: &Actual, service: &Assessment, now: u64) -> Status {
     });
     let running = service.count(|member| is_running(member) && !member.ending);
     match service.mode {
+        _ if service.is_moving() => Status::Running,
         _ if !service.delayed.is_empty() => Status::Delayed,
         _ if starved || service.residents.obstacles.iter().any(|it| it.help.is_some()) => Status::Waiting,
         Mode::Paused | Mode::Held

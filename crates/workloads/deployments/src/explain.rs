@@ -5,6 +5,7 @@ use proffer_marathon::{PathId, Spec, Version};
 
 use crate::assess::{Assessment, Member, Mode, assess};
 use crate::changes::some_of;
+use crate::desired::Suspect;
 use crate::instance::Fitness;
 use crate::order::blockers;
 use crate::resident::Vacancy;
@@ -18,7 +19,13 @@ pub fn explain(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Exp
     let pin = service.pin_note().filter(|_| explanation.cause == Cause::None);
     let sharing =
         service.sharing_note().filter(|_| matches!(explanation.cause, Cause::None | Cause::NoAgentFits));
-    for note in scaling(&service).into_iter().chain(pin).chain(sharing) {
+    for note in scaling(&service)
+        .into_iter()
+        .chain(pin)
+        .chain(sharing)
+        .chain(service.drain_note())
+        .chain(service.move_note())
+    {
         append(&mut explanation, &note);
     }
     explanation
@@ -59,6 +66,10 @@ pub(crate) fn duration(ms: u64) -> String {
     }
 }
 
+pub(crate) fn time_of_day(ms: u64) -> String {
+    Version(ms).to_string().get(11..19).unwrap_or_default().to_owned()
+}
+
 fn counted(count: u32, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
@@ -80,7 +91,8 @@ pub(crate) fn explain_assessed(
         .or_else(|| it.backoff())
         .or_else(|| it.unfit())
         .or_else(|| service.wants.first().map(|want| it.placement(want)))
-        .or_else(|| it.transition());
+        .or_else(|| it.transition())
+        .filter(|_| !service.is_moving() || service.good_new < service.size());
     let mut explanation =
         found.unwrap_or_else(|| because(Cause::None, "It is at its target.".into(), None, None));
     let is_stuck = matches!(explanation.cause, Cause::Backoff | Cause::NoAgentFits);
@@ -188,7 +200,7 @@ impl<'a> Explainer<'a> {
             if last.host.is_empty() { "" } else { " on " },
             last.host,
             if last.message.is_empty() { last.state.name() } else { last.message.trim_end_matches('.') },
-            Version(delay.until_ms).to_string().get(11..19).unwrap_or_default(),
+            time_of_day(delay.until_ms),
             counted(delay.failures, "failure"),
         );
         let help =
@@ -199,12 +211,14 @@ impl<'a> Explainer<'a> {
     /// Names the agents on which the service keeps failing, unless it fails on all.
     fn avoided(&self) -> Option<String> {
         let avoided = self.desired.avoided(self.service.target?, self.now);
-        let named = |(id, failures): (&AgentId, &u32)| {
+        let named = |(id, Suspect { failures, .. }): (&AgentId, &Suspect)| {
             Some(format!("{} ({failures} times)", self.actual.agent(*id)?.host))
         };
         let hosts: Vec<String> = avoided.iter().filter_map(named).collect();
-        (!hosts.is_empty() && hosts.len() < self.actual.cluster.agents.len())
-            .then(|| format!("Instances have failed on {}, so other agents are preferred.", some_of(&hosts)))
+        let which = if avoided.values().any(Suspect::is_unfit) { "" } else { " with as few instances" };
+        (!hosts.is_empty() && hosts.len() < self.actual.cluster.agents.len()).then(|| {
+            format!("Instances have failed on {}, so other agents{which} are preferred.", some_of(&hosts))
+        })
     }
 
     /// The instances that match, as a subject such as `2 instances are`, and the one that has waited longest.
@@ -306,7 +320,9 @@ impl<'a> Explainer<'a> {
             ),
             None => format!("No agent fits {wanted}. {}.", misses.closest()),
         };
-        if let Some((subject, _)) = self.members(|it| it.draining && it.is_active()) {
+        if let Some((subject, _)) =
+            self.members(|it| it.draining && it.is_active()).filter(|_| self.service.drain_note().is_none())
+        {
             message += &format!(
                 " {subject} kept running until there is a replacement or the drain's deadline passes."
             );

@@ -87,6 +87,8 @@ pub struct Task {
     pub healthy_ms: Option<u64>,
     /// When `state`, `healthy` or `was_ready` last changed.
     pub(crate) changed_ms: u64,
+    /// Whether its health checks have ever passed.
+    pub(crate) was_healthy: bool,
     /// Whether it ended because of another member of its pod.
     pub(crate) bystander: bool,
 }
@@ -108,6 +110,7 @@ impl Task {
             changed_ms: now,
             address: None,
             bystander: false,
+            was_healthy: false,
         }
     }
 
@@ -120,6 +123,7 @@ impl Task {
             self.healthy_ms = Some(report.at_ms);
         }
         (self.state, self.healthy, self.ready) = (report.state, report.healthy, report.ready);
+        self.was_healthy |= report.healthy == Some(true);
         self.was_ready |= report.was_ready || report.ready == Some(true);
         if before != (self.state, self.healthy, self.was_ready) {
             self.changed_ms = report.at_ms;
@@ -310,4 +314,10 @@ pub struct Failure {
     /// Whether it ran for 10 s, after which Docker resets its delay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) had_settled: bool,
+    /// Whether it had become healthy, or had settled without a failing check.
+    #[serde(skip)]
+    pub(crate) had_served: bool,
+    /// Whether its machine has shut down or rebooted, which is shown but not counted.
+    #[serde(skip)]
+    pub is_reboot: bool,
 }

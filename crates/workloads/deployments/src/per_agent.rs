@@ -70,19 +70,8 @@ impl<'a> Assessment<'a> {
             self.desired.facts.get(self.id).is_some_and(|it| it.held.is_none() || it.before_turn);
         let may_start = is_active || stable.is_some() || (self.mode == Mode::Held && !before_turn);
         if may_start && !vacant.is_empty() {
-            let (placed, others, avoided, vacancies, affinity) = Default::default();
-            let (service, count) = (base.clone(), vacant.len() as u32);
-            self.request(Want {
-                seeks_second_host: false,
-                service,
-                count,
-                placed,
-                others,
-                avoided,
-                vacancies,
-                only: Some(vacant),
-                affinity,
-            });
+            let count = vacant.len() as u32;
+            self.request(Want { only: Some(vacant), ..Want::new(base, count) });
         }
     }
 }

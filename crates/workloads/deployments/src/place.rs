@@ -69,8 +69,8 @@ pub struct TaskLaunch {
 /// Places as many of `wants` as fit, and adds them to `actual` as staging. Offers of unknown agents are not used.
 /// After 1,000 instances it stops, and the next plan revives offers for the rest.
 ///
-/// Agents on which the configuration has failed repeatedly come last. Of the others, those with the fewest instances in
-/// their zone and then of their own come first, then those without an instance of another configuration.
+/// Agents on which the configuration cannot start come last. Of the others, those with the fewest instances in their zone and
+/// then of their own come first, then those without repeated failures, then those without an instance of another configuration.
 pub fn place(wants: &[Want], offers: &[Offer], actual: &mut Actual, now: u64) -> Vec<Launch> {
     let cluster = actual.cluster.clone();
     let slot = |(index, offer): (usize, &Offer)| {
@@ -159,13 +159,14 @@ impl<'a> Placer<'a> {
         let last = actual.last_ran.get(&(spec.id().clone(), want.service.last_config_change_at));
         let stays = has_choice && spec.instances() == 1 && !spec.settings().loopback_ports.is_empty();
         let home = others.first().or(last).copied().filter(|_| stays);
-        // A failure on an agent counts for more than that, and than its GPUs.
+        // Failing to start on an agent counts for more than that, and than its GPUs.
         let penalty = |agent: &Agent| {
-            let failures = want.avoided.get(&agent.id).copied().unwrap_or(0);
+            let failures = want.avoided.get(&agent.id).filter(|it| it.is_unfit()).map_or(0, |it| it.failures);
             failures.saturating_mul(2).saturating_add(
                 home.map_or_else(|| spares_gpus && agent.has_gpus(), |home| home != agent.id).into(),
             )
         };
+        let failures = |agent: &Agent| want.avoided.get(&agent.id).map_or(0, |it| it.failures);
         let mut stats = waiting.as_mut().map(|waiting| &mut Arc::make_mut(waiting).offers);
         // Offers are ranked only as far as needed: one on an agent without instances is as good as any.
         let (first, count) = (self.next, self.slots.len());
@@ -182,7 +183,7 @@ impl<'a> Placer<'a> {
         {
             let turn = unranked.next();
             let Some((rank, turn)) = turn
-                .map(|turn| ((0, (0, 0), false), turn))
+                .map(|turn| ((0, (0, 0), 0, false), turn))
                 .or_else(|| Some(ranked.pop()?).map(|Reverse(it)| it))
             else {
                 break;
@@ -190,25 +191,27 @@ impl<'a> Placer<'a> {
             let at = (first + turn) % count;
             let slot = &mut self.slots[at];
             let load = spread.load(slot.agent);
-            if !want.allows(slot.agent.id) || (want.only.is_some() && load.1 > 0) {
+            if !want.allows(slot.agent.id) || (want.only.is_some() && !want.is_optional && load.1 > 0) {
                 continue;
             }
             if want.seeks_second_host && load.1 + 1 == spec.instances() {
                 is_crowded = true;
                 continue;
             }
-            let actual_rank = (penalty(slot.agent), load, others.contains(&slot.agent.id));
+            let actual_rank =
+                (penalty(slot.agent), load, failures(slot.agent), others.contains(&slot.agent.id));
             if actual_rank != rank {
                 ranked.push(Reverse((actual_rank, turn)));
                 continue;
             }
-            let is_better = |agent: &Agent| {
-                penalty(agent) < rank.0
+            let is_better = |agent: &'a Agent| {
+                (penalty(agent), failures(agent)) < (rank.0, rank.2)
+                    && (penalty(agent) < rank.0 || spread.load(agent) <= load)
                     && want.allows(agent.id)
                     && !self.offered.contains(&agent.id)
                     && fit.lacks(agent, &agent.free).is_empty()
             };
-            if rank.0 > 0 && waited_ms < AVOID_MS && cluster.agents().any(is_better) {
+            if (rank.0 > 0 || rank.2 > 0) && waited_ms < AVOID_MS && cluster.agents().any(is_better) {
                 break;
             }
             let public =
@@ -265,7 +268,7 @@ impl<'a> Placer<'a> {
                 fit.add(slot.agent);
                 spread.add(slot.agent);
             }
-            ranked.push(Reverse(((rank.0, spread.load(slot.agent), rank.2), turn)));
+            ranked.push(Reverse(((rank.0, spread.load(slot.agent), rank.2, rank.3), turn)));
             self.next = at + 1;
             self.groups.extend(group.cloned());
             missing -= 1;

@@ -8,10 +8,12 @@ use proffer_marathon::{PathId, Service, Version};
 use proffer_types::Role;
 
 use crate::assess::{Assessment, Mode, assess_with, deadline_ms};
-use crate::desired::Mark;
+use crate::desired::{Mark, Suspect};
 use crate::directories::Released;
+use crate::drain::Drains;
 use crate::explain::duration;
 use crate::order::Dependencies;
+use crate::rebalance::Search;
 use crate::resident::Vacancy;
 use crate::sharing::{Affinity, Sharing};
 use crate::{Actual, AgentId, Chore, Desired, InstanceId, Owner, PUBLIC_ROLE, Route, State, Stop, TaskId};
@@ -28,7 +30,7 @@ pub struct Want {
     /// The agent of each instance with another configuration.
     pub(crate) others: Vec<AgentId>,
     /// The agents on which this configuration has failed repeatedly, and how often.
-    pub(crate) avoided: BTreeMap<AgentId, u32>,
+    pub(crate) avoided: BTreeMap<AgentId, Suspect>,
     /// Which instances they are, if the service is resident.
     pub(crate) vacancies: Vec<Vacancy>,
     /// For a per-agent or pinned service: the agents that lack an instance.
@@ -36,6 +38,8 @@ pub struct Want {
     pub(crate) affinity: Affinity,
     /// The last instance does not join all others on one agent, because other work may free room elsewhere.
     pub(crate) seeks_second_host: bool,
+    /// It only improves the spread, so no room is held or made for it.
+    pub(crate) is_optional: bool,
 }
 
 impl Want {
@@ -51,6 +55,7 @@ impl Want {
             only,
             affinity,
             seeks_second_host: false,
+            is_optional: false,
         }
     }
 
@@ -113,6 +118,7 @@ pub struct Plan {
     pub revive: BTreeSet<Role>,
     /// When to plan again if nothing happens.
     pub wake_ms: Option<u64>,
+    pub(crate) next_search_ms: u64,
     /// Which services share host directories, for explanations.
     pub sharing: Arc<Sharing>,
 }
@@ -136,12 +142,18 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
     let others = actual.services().chain(desired.facts.keys()).chain(idle.keys().copied());
     let removed: BTreeSet<&PathId> = others.filter(|id| desired.tree.get(id).is_none()).collect();
     let mut dependencies = Dependencies::default();
+    let (mut search, mut drains) = (Search::default(), Drains::default());
     for id in desired.tree.services().keys().chain(removed) {
-        let service = assess_with(&planner.plan.sharing, desired, actual, id, now);
+        let mut service = assess_with(&planner.plan.sharing, desired, actual, id, now);
+        search.visit(&mut service);
+        drains.add(&service);
         planner.storage(&service, idle.get(id).map_or(&[], Vec::as_slice));
         dependencies.add(&service);
         planner.service(service);
     }
+    planner.plan.next_search_ms = search.next_ms(actual, now);
+    planner.next = planner.next.kill(&drains.due(desired, actual));
+    planner.next.store_host_names(actual);
     dependencies.unblock(desired, &mut planner.next);
     planner.deployments();
     planner.forget_versions();
@@ -151,6 +163,7 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
     let same = next.same_tree(desired)
         && Arc::ptr_eq(&next.deployments, &desired.deployments)
         && Arc::ptr_eq(&next.facts, &desired.facts)
+        && Arc::ptr_eq(&next.host_names, &desired.host_names)
         && Arc::ptr_eq(&next.earlier, &desired.earlier);
     if !same {
         (plan.desired, plan.wake_ms) = (Some(next), Some(now));
@@ -182,6 +195,9 @@ impl<'a> Planner<'a> {
         self.stop(&service);
         if service.pins != self.desired.pins(service.id) {
             self.next.change_facts(service.id, |facts| facts.pins.clone_from(&service.pins));
+        }
+        if service.moving != self.desired.facts.get(service.id).and_then(|facts| facts.moving) {
+            self.next.change_facts(service.id, |facts| facts.moving = service.moving);
         }
         let exists = |it: &Released| {
             it.pins.iter().any(|pin| self.actual.agent(pin.refreshed(self.actual).agent).is_some())

@@ -48,7 +48,14 @@ impl Residency {
     }
 
     /// Forgets what is gone, and numbers `size` instances. Those that have volumes come before new ones.
-    fn updated(&self, actual: &Actual, id: &PathId, role: Option<&str>, size: usize) -> Self {
+    fn updated(
+        &self,
+        desired: &Desired,
+        actual: &Actual,
+        id: &PathId,
+        role: Option<&str>,
+        size: usize,
+    ) -> Self {
         let mut next = self.clone();
         // An unclaimed volume is only found again after a recovery. An operator who adopts it wants to keep it.
         let known = actual.volumes(id).map(|(_, it)| it).filter(|it| it.state != VolumeState::Unclaimed);
@@ -57,6 +64,13 @@ impl Residency {
             .volumes(id)
             .filter(|(owner, it)| !self.dooms(it) && role.is_none_or(|own| own == owner.role.as_str()));
         let mut kept: BTreeSet<u16> = kept.map(|(owner, _)| owner.number).collect();
+        // On mounted volumes, a replica that is suspended or still stopping must come back as itself, and not beside itself.
+        if desired.last_known(id).is_some_and(|it| it.spec.claims().next().is_none() && it.spec.is_resident())
+        {
+            kept.extend(
+                actual.instances(id).filter_map(|it| it.id.number()).chain(desired.named_numbers(id)),
+            );
+        }
         let detached = next.order.split_off(size.min(next.order.len()));
         next.order.extend(detached.into_iter().filter(|number| kept.contains(number)));
         next.order.iter().for_each(|number| _ = kept.remove(number));
@@ -104,7 +118,7 @@ impl<'a> Assessment<'a> {
         let stored = self.desired.residency(self.id);
         if role.is_some() || !stored.is_empty() {
             let size = role.map_or(0, |_| size as usize);
-            self.residents.facts = stored.updated(self.actual, self.id, role, size);
+            self.residents.facts = stored.updated(self.desired, self.actual, self.id, role, size);
             self.residents.attached = self.residents.facts.order.iter().take(size).copied().collect();
         }
     }
@@ -134,17 +148,7 @@ impl<'a> Assessment<'a> {
         }
         if !vacancies.is_empty() {
             let count = vacancies.len() as u32;
-            self.request(crate::Want {
-                seeks_second_host: false,
-                service: service.clone(),
-                count,
-                placed,
-                others: Vec::new(),
-                avoided: Default::default(),
-                vacancies,
-                only: None,
-                affinity: Default::default(),
-            });
+            self.request(crate::Want { placed, vacancies, ..crate::Want::new(service, count) });
         }
     }
 
@@ -342,7 +346,7 @@ pub fn volumes<'a>(
 ) -> Vec<(&'a Owner, &'a Volume, &'static str)> {
     let spec = desired.tree.get(id).map(|service| &service.spec).filter(|spec| spec.role() == role);
     let size = spec.map_or(0, |spec| spec.instances() as usize);
-    let facts = desired.residency(id).updated(actual, id, Some(role), size);
+    let facts = desired.residency(id).updated(desired, actual, id, Some(role), size);
     let state = |owner: &Owner, volume: &Volume| {
         let is_claimed = spec.is_some_and(|spec| spec.claims().any(|it| owner.volume(it) == volume.name));
         match volume.state {

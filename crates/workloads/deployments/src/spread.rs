@@ -49,6 +49,12 @@ impl<'a> Spread<'a> {
         (self.zone(agent).map_or(own, |zone| self.zones.get(zone).copied().unwrap_or(0)), own)
     }
 
+    /// Whether moving an instance evens out the agents, and does not make the zones less even.
+    pub(crate) fn improves(&self, from: &'a Agent, to: &'a Agent) -> bool {
+        let (old, new) = (self.load(from), self.load(to));
+        new.1 + 1 < old.1 && (new.0 < old.0 || self.zone(from) == self.zone(to))
+    }
+
     pub(crate) fn add(&mut self, agent: &'a Agent) {
         *self.agents.entry(agent.id).or_default() += 1;
         if let Some(zone) = self.zone(agent) {
@@ -115,7 +121,7 @@ pub(crate) fn seek_second_hosts(plan: &mut Plan, desired: &Desired, actual: &Act
             && actual.cluster.agents.len() > 1
             && busy.iter().any(|(agent, free)| {
                 Some(&agent.id) != host
-                    && !want.avoided.contains_key(&agent.id)
+                    && want.avoided.get(&agent.id).is_none_or(|it| !it.is_unfit())
                     && fit.lacks(agent, free).is_empty()
             });
         if want.seeks_second_host {

@@ -3,7 +3,8 @@
 //! | Key | Value |
 //! |---|---|
 //! | `deploy:ID` | a deployment |
-//! | `facts:shop_web` | whether the service is held, its stable version, the instances that must stop, the numbers of resident ones, wiped volumes, pins and their account, former host directories, its size before a teardown |
+//! | `facts:shop_web` | whether the service is held, its stable version, the instances that must stop, the numbers of resident ones, wiped volumes, pins and their account, former host directories, its size before a teardown, the instance that moves to another agent |
+//! | `hostnames:shop_db` | the host names of its replicas, with their storage. Release 0.5 leaves this key alone |
 //! | `delay:shop_web` | its last failure and its backoff |
 //! | `earlier:shop_web:MILLISECONDS` | a version that is still in use |
 
@@ -24,6 +25,7 @@ impl Desired {
         diff(&old.deployments, &self.deployments, |id| format!("deploy:{id}"), &mut writes);
         diff(&old.facts, &self.facts, |id| format!("facts:{}", id.safe()), &mut writes);
         diff(&old.failures, &self.failures, |id| format!("delay:{}", id.safe()), &mut writes);
+        diff(&old.host_names, &self.host_names, |id| format!("hostnames:{}", id.safe()), &mut writes);
         diff(&old.earlier, &self.earlier, |(id, at)| format!("earlier:{}:{}", id.safe(), at.0), &mut writes);
         writes
     }
@@ -59,6 +61,10 @@ impl Desired {
             Some(("delay", id)) => {
                 let failures = Arc::new(serde_json::from_slice(value)?);
                 Arc::make_mut(&mut self.failures).insert(PathId::from_safe(id)?, failures);
+            }
+            Some(("hostnames", id)) => {
+                let names = Arc::new(serde_json::from_slice(value)?);
+                Arc::make_mut(&mut self.host_names).insert(PathId::from_safe(id)?, names);
             }
             Some(("earlier", _)) => {
                 let service: Service = serde_json::from_slice(value)?;

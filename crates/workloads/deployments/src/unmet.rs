@@ -68,6 +68,7 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
     let mut wants = Vec::from_iter(
         plan.wants.iter().map(|it| (it, true)).chain(plan.delayed.iter().map(|it| (it, false))),
     );
+    wants.retain(|(want, _)| !want.is_optional);
     wants.sort_by_key(|(want, _)| purpose(want));
     let most = (PAIRS_MAX / actual.cluster.agents.len().max(1)).clamp(1, HELD_MAX);
     for (want, is_due) in wants {

@@ -508,6 +508,7 @@ impl Edit {
             last_config_change_at: config,
             digests: digests.cloned().unwrap_or_default(),
             is_incomplete: false,
+            has_0_6_defaults: old.is_some_and(|old| old.has_0_6_defaults),
         })
     }
 

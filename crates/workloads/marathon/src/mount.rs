@@ -22,6 +22,8 @@ pub struct VolumeMount {
 }
 
 impl VolumeMount {
+    /// The label of a volume that was restored under another name. It has the first name of the data.
+    pub const ORIGIN: &str = "proffer.origin";
     pub(crate) const FORM: &str = "VOLUME[,ro][,copy][,grow][,subpath=PATH]";
 
     pub(crate) fn parse(path: &str, text: &str) -> Option<Self> {

@@ -27,6 +27,9 @@ pub struct Service {
     /// In the history: whether it was replaced before its configuration was fully deployed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_incomplete: bool,
+    /// Whether it was first stored under the defaults of release 0.6.
+    #[serde(default, rename = "defaults06", skip_serializing_if = "std::ops::Not::not")]
+    pub has_0_6_defaults: bool,
 }
 
 impl Service {
@@ -39,7 +42,13 @@ impl Service {
             last_config_change_at: version,
             digests: Digests::default(),
             is_incomplete: false,
+            has_0_6_defaults: false,
         }
+    }
+
+    /// Whether it asks for instances that share an agent to be spread again.
+    pub fn rebalances(&self) -> bool {
+        self.spec.settings().rebalance.unwrap_or(self.has_0_6_defaults)
     }
 
     /// The service's path.

@@ -197,6 +197,9 @@ pub(in crate::cmd) fn app(run: &RunArgs, service: Option<&ServiceRunArgs>) -> Re
         })?;
         app["labels"][proffer_marathon::labels::file(&file.path)] = text.into();
     }
+    if let Some(rebalance) = service.and_then(|it| it.rebalance) {
+        app["labels"][proffer_marathon::labels::REBALANCE] = rebalance.to_string().into();
+    }
     if !run.constraint.is_empty() {
         app["constraints"] = run.constraint.iter().map(constraint).collect();
     }

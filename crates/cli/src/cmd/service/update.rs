@@ -29,6 +29,17 @@ pub(super) async fn update(cluster: &Cluster, args: &UpdateArgs) -> Result<Chang
 }
 
 fn edit(definition: &mut Value, args: &UpdateArgs) -> Result<(), String> {
+    if let Some(rebalance) = args.rebalance {
+        definition["labels"][proffer_marathon::labels::REBALANCE] = rebalance.to_string().into();
+        // A pod then needs no --container.
+        if args.image.is_none()
+            && args.env.is_empty()
+            && args.unset_env.is_empty()
+            && args.cpus.or(args.mem).is_none()
+        {
+            return Ok(());
+        }
+    }
     let (task, image, env, resources) = match definition["containers"].as_array() {
         Some(all) => {
             let at = all

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_cluster::testing::{self, Masters};
-use proffer_cluster::{port_ranges, quantities};
+use proffer_cluster::{DrainStage, port_ranges, quantities};
 use proffer_marathon::status::{Cause, Explanation, Status};
 use proffer_marathon::{Edit, Options, Service, Sizing, Spec};
 use proffer_types::agent::Contact;
@@ -27,6 +27,7 @@ pub(super) struct Record {
     /// The masters know this, and a snapshot does not show it.
     pub kill_ordered: bool,
     pub resources: Pools,
+    pub host_name: String,
     /// Its state on the agent while that is silent.
     hidden: Option<State>,
 }
@@ -67,6 +68,8 @@ pub(super) struct Cluster {
     pub events: u64,
     pub fail_over_at: Option<u64>,
     pub random: u128,
+    /// False to launch as release 0.5 did.
+    pub names_hosts: bool,
 }
 
 pub(super) fn agent(number: u64, cpus: u64, role: &str) -> Agent {
@@ -95,6 +98,7 @@ impl Cluster {
             proxy: BTreeSet::new(),
             events: 0,
             fail_over_at: None,
+            names_hosts: true,
             random: u128::from(seed) << 64,
         };
         agents.into_iter().for_each(|agent| cluster.masters.join(agent));
@@ -265,8 +269,12 @@ impl Cluster {
                 });
             }
         }
-        let launches = place(&plan.wants, &offers, &mut self.actual, self.now);
-        for launch in &launches {
+        let mut launches = place(&plan.wants, &offers, &mut self.actual, self.now);
+        for launch in &mut launches {
+            let host_name = match self.names_hosts {
+                true => launch.name_host(&self.desired, &mut self.actual),
+                false => format!("{:012x}", launch.instance.uuid & 0xffff_ffff_ffff),
+            };
             self.bind(launch, offers[launch.offer].agent);
             for task in &launch.tasks {
                 assert!(self.launched.insert(task.id.clone()), "{} is launched twice", task.id);
@@ -276,7 +284,14 @@ impl Cluster {
                 let (service, resources) = (launch.service.clone(), task.resources.clone());
                 self.tasks.insert(
                     task.id.clone(),
-                    Record { service, status, kill_ordered: false, resources, hidden: None },
+                    Record {
+                        service,
+                        status,
+                        kill_ordered: false,
+                        resources,
+                        host_name: host_name.clone(),
+                        hidden: None,
+                    },
                 );
             }
             self.check_ceiling(&launch.instance);
@@ -335,6 +350,13 @@ impl Cluster {
         if spec.is_pinned() {
             let pins = assess(&self.desired, &self.actual, &stopped.service, self.now).pins.len() as u64;
             floor = if pins > size { 0 } else { floor.min(size.saturating_sub(1)) };
+        }
+        // A drain may stop what nothing can replace. It must leave the replicas on other agents.
+        let agent = self.actual.agent(self.actual.instance(stopped).unwrap().agent).unwrap();
+        if agent.is_drained_to(DrainStage::Services) {
+            floor = floor.min(size.saturating_sub(
+                self.actual.instances(&stopped.service).filter(|it| it.agent == agent.id).count() as u64,
+            ));
         }
         let good = self.tasks.iter().filter(|(task, record)| {
             let routed = record.service.spec.labels().contains_key("ROUTED");
@@ -419,8 +441,11 @@ impl Cluster {
                 assert_ne!(why.cause, Cause::None, "property 5: {id} waits without a cause");
                 assert_ne!(why.cause, Cause::NoOffers, "property 8: {id} has left an offer unused: {why:?}");
             }
-            let active = assess(&self.desired, &self.actual, id, self.now).mode == Mode::Active;
-            assert!(staying <= size || !active, "property 6: {id} has {staying} of {size}");
+            let assessed = assess(&self.desired, &self.actual, id, self.now);
+            assert!(
+                staying <= size + usize::from(assessed.is_moving()) || assessed.mode != Mode::Active,
+                "property 6: {id} has {staying} of {size}"
+            );
         }
         let stopped = self.actual.all_instances().filter(|instance| instance.stop.is_some());
         self.named.extend(stopped.map(|instance| instance.id.clone()));
@@ -489,6 +514,21 @@ impl Cluster {
                 self.actual.set_route(&task.instance, Route::Joining);
             }
         }
+        self.cycle();
+    }
+
+    /// Brings an agent back without its tasks.
+    pub(super) fn reboot(&mut self, index: usize) {
+        let delays = |it: &Self| {
+            Vec::from_iter(it.desired.tree().services().keys().map(|id| it.desired.delay_until(id)))
+        };
+        let before = delays(self);
+        let there = self.tasks.iter().filter(|(_, it)| it.status.agent.0 == index as u64);
+        for task in Vec::from_iter(there.map(|(id, _)| id.clone())) {
+            self.deliver(&task, |it| (it.state, it.reason) = (State::Failed, "host_rebooted".into()));
+        }
+        assert_eq!(delays(self), before, "property 9");
+        self.set_unreachable(index, false);
         self.cycle();
     }
 

@@ -47,6 +47,8 @@ fn only_the_services_own_failures_delay_it_and_quiet_resets_the_count() {
         (State::Killed, "evicted", 0, None),
         (State::Dropped, "", 0, None),
         (State::Failed, "agent_draining", 0, None),
+        (State::Failed, "host_rebooted", 0, None),
+        (State::GoneByOperator, "agent_gone", 0, None),
         (State::Finished, "", 0, Some(1000)),
         (State::Killed, "unhealthy", 0, Some(1150)),
         (State::Failed, "oom", 301_000, Some(1000)),
@@ -163,7 +165,9 @@ fn retries_avoid_the_agent_on_which_they_fail() {
     cluster.deploy(app("/a", "picky", 3, json!({})));
     cluster.wait(1000);
     assert_eq!(cluster.launched.len(), 4, "one failure is no reason to move");
-    assert!(cluster.why("/a").message.contains("failed on n0 (2 times)"), "{}", cluster.why("/a").message);
+    cluster.wait(1200);
+    assert_eq!(cluster.launched.len(), 5, "two do not outrank the spread");
+    assert!(cluster.why("/a").message.contains("failed on n0 (3 times)"), "{}", cluster.why("/a").message);
     cluster.fail_over();
     cluster.cycle();
 
@@ -179,9 +183,9 @@ fn retries_avoid_the_agent_on_which_they_fail() {
     assert_eq!([0, 10_000].map(|ms| place(&wanted.wants, &offer, &mut actual, now + ms).len()), [0, 1]);
 
     cluster.wait(2000);
-    assert_eq!((cluster.launched.len(), cluster.spread()[0], cluster.is_idle()), (5, 0, true));
+    assert_eq!((cluster.launched.len(), cluster.spread()[0], cluster.is_idle()), (6, 0, true));
     cluster.wait(3_600_000);
-    assert_eq!(cluster.why("/a").message, "It is at its target.");
+    assert!(!cluster.why("/a").message.contains("failed"));
 }
 
 #[test]

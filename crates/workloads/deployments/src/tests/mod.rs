@@ -3,6 +3,8 @@
 mod cluster;
 mod deployments;
 mod failures;
+mod host_names;
+mod machines;
 mod pinned;
 mod placement;
 mod projects;

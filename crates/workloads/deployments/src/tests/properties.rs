@@ -8,9 +8,11 @@
 //! 6. No surplus instance is left running.
 //! 7. No instance is killed while it gets requests.
 //! 8. An offer that fits is used, and no offers are asked for without a want.
+//! 9. A reboot delays no launch. After the last fault, stateless instances become evenly spread, and then stay.
 //!
 //! The model cluster checks most of them at every action.
 
+use proffer_cluster::DrainStage;
 use proffer_marathon::Spec;
 use serde_json::{Value, json};
 
@@ -98,7 +100,8 @@ pub(super) fn disturb(cluster: &mut Cluster) {
     });
     let running: Vec<TaskId> = running.map(|(id, _)| id.clone()).collect();
     let (task, agent, on) = (cluster.pick(&running), cluster.below(4), cluster.below(3) == 0);
-    match (cluster.below(9), task) {
+    match (cluster.below(10), task) {
+        (9, _) => cluster.reboot(agent),
         (7 | 8, _) => cluster.silence(agent % 2),
         (0, Some(task)) => cluster.report(&task, |status| status.state = State::Failed),
         (1, Some(task)) if cluster.tasks[&task].service.spec.has_health_checks() => {
@@ -109,7 +112,10 @@ pub(super) fn disturb(cluster: &mut Cluster) {
             cluster.change(cluster.desired.kill(&[task.instance]));
         }
         (3, _) => cluster.set_unreachable(agent, on),
-        (4, _) => cluster.agent(agent).draining = on,
+        (4, _) => {
+            let stage = cluster.pick(&[DrainStage::Others, DrainStage::Services]).unwrap();
+            (cluster.agent(agent).draining, cluster.agent(agent).drain_stage) = (on, stage);
+        }
         (5, Some(task)) if cluster.tasks[&task].status.was_ready => {
             cluster.report(&task, |status| status.ready = Some(false));
         }
@@ -177,6 +183,7 @@ fn random_histories_keep_the_properties() {
                 super::resident::history(seed),
                 super::pinned::history(seed),
                 super::sharing::history(seed),
+                super::machines::history(seed),
             )
         });
         assert!(std::panic::catch_unwind(run).is_ok(), "seed {seed}");

@@ -42,6 +42,7 @@ pub struct Settings {
     /// The consecutive failures that make an instance unhealthy.
     pub health_retries: Option<u32>,
     pub(crate) pinned: Option<bool>,
+    pub(crate) rebalance: Option<bool>,
     pub(crate) sizing: Sizing,
     pub(crate) deploy: DeployPolicy,
 }
@@ -95,6 +96,7 @@ impl Settings {
             }),
             deploy: reader.deploy_policy(),
             pinned: reader.flag(key::PINNED),
+            rebalance: reader.flag(key::REBALANCE),
             sizing: reader.sizing(),
         };
         (settings, reader.problems)

@@ -100,6 +100,8 @@ table! {
     AFTER_START = "PROFFER_AFTER_START": Services, KeepsRunning, Viewers, AsLabel;
     /// The autoscaler's bounds and targets.
     AUTOSCALE = "PROFFER_AUTOSCALE": Services, KeepsRunning, Viewers, AsLabel;
+    /// Whether instances that share an agent move to one that has fewer.
+    REBALANCE = "PROFFER_REBALANCE": Services, KeepsRunning, Viewers, AsLabel;
     /// How long a deployment may make no progress.
     PROGRESS_DEADLINE = "PROFFER_PROGRESS_DEADLINE": Services, KeepsRunning, Viewers, AsLabel;
     /// `true` rolls a failed deployment back.

@@ -2,8 +2,11 @@
 //!
 //! A stop is stored as a new epoch, in which the pod is not proven. That keeps its peers running, also after a failover.
 
+use proffer_cluster::DrainStage;
+
 use crate::plan::copies::{Data, Replication};
 use crate::plan::installation::{Goal, Pod};
+use crate::plan::place::Placer;
 use crate::plan::records::State;
 use crate::plan::{AgentState, Installation, PodId, Survey};
 
@@ -73,7 +76,10 @@ impl<'a> Survey<'a> {
     pub(crate) fn eviction(&self, id: &'a PodId) -> Option<Result<(), String>> {
         let (installation, agent) = (self.installation, self.agent(id)?);
         self.task(id).filter(|(_, task)| self.must_vacate(id) && !self.is_away(task))?;
-        self.volume(id)?;
+        let is_last = agent.is_drained_to(DrainStage::Packages);
+        if self.volume(id).is_none() && (!is_last || Placer::new(self).could_leave(id, agent.id)) {
+            return None;
+        }
         let (pod, is_moving) = (&installation.pods[id], self.is_moving(id));
         let cause = if is_moving {
             "the move of its volume".to_owned()
@@ -100,10 +106,16 @@ impl<'a> Survey<'a> {
         } else if let Some(other) = self.uninformed(id).filter(|_| !staying.is_empty()) {
             return waits(format!("{other} to restart with the present addresses"));
         } else if !is_due && !self.serves_with(id, staying.len()) {
-            return waits(format!(
-                "its deadline, because {} may not serve without this pod",
-                installation.name
-            ));
+            // A replica that is still joining elsewhere may yet take over.
+            let is_alone = installation.replication(&id.kind) == Replication::None
+                || !installation.peers(id).any(|(other, pod)| pod.is_member() && stays(&other));
+            if !(is_alone && is_last) {
+                let others = if is_alone { " or for the other tasks to leave" } else { "" };
+                return waits(format!(
+                    "its deadline{others}, because {} may not serve without this pod",
+                    installation.name
+                ));
+            }
         }
         let stopping = self.all_tasks().find(|(name, task)| {
             self.task(&name.pod).is_none_or(|(own, _)| own != *name) && !self.is_away(task)

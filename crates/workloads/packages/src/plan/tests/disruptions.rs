@@ -2,6 +2,7 @@
 //!
 //! No planned stop leaves a system with fewer pods than it needs, and every drain ends once the other machines are back.
 
+use proffer_cluster::DrainStage;
 use proffer_types::AgentId;
 use serde_json::json;
 
@@ -78,6 +79,7 @@ impl History {
             0 | 1 => {
                 let agent = self.cluster.masters.agent(agent);
                 (agent.draining, agent.overdue) = (true, kind == 1);
+                agent.drain_stage = DrainStage::Packages;
             }
             2 => self.cluster.masters.volumes.get_mut(&name).unwrap().moving = true,
             3 => self.end_moves(),
@@ -157,9 +159,35 @@ fn a_system_that_needs_the_machine_serves_until_the_deadline() {
     let mut cluster = ring(2, 3, "");
     assert_eq!(cluster.detail().warnings, ["2 of 3 db pods are on n1, whose loss can stop log"]);
     cluster.masters.agent(AgentId(1)).draining = true;
+    cluster.masters.agent(AgentId(1)).drain_stage = DrainStage::Packages;
     assert!(cluster.run().pod("db-0").waiting.unwrap().contains("waits for its deadline"));
     cluster.masters.agent(AgentId(1)).overdue = true;
     assert_eq!(cluster.run().took(&["kill"]), ["kill db-2", "kill db-0"]);
+}
+
+#[test]
+fn a_drain_stops_a_system_on_one_machine_once_the_others_have_left() {
+    let client = "[pod.web]\ncpus = 0.1\nmem = 32\nargv = ['web']";
+    let mut cluster = Cluster::new(1);
+    cluster.install(&format!("phases = ['db', 'web']\n{RING}{client}"), json!({"controllers": 1}));
+    cluster.masters.agent(AgentId(1)).draining = true;
+    assert!(cluster.run().took(&["kill"]).is_empty());
+    cluster.masters.agent(AgentId(1)).drain_stage = DrainStage::Packages;
+    assert_eq!(cluster.run().took(&["kill"]), ["kill web-0", "kill db-0"]);
+    cluster.masters.agent(AgentId(1)).draining = false;
+    assert!(cluster.run().detail().summary.settled);
+}
+
+#[test]
+fn reboots_are_no_crash_loop() {
+    let mut cluster = ring(1, 1, "");
+    for _ in 0..4 {
+        let name = cluster.task("db-0").0.clone();
+        cluster.set(&name, ended("host rebooted"));
+        cluster.actual.excuse(&name);
+        assert_eq!(cluster.pod("db-0").failures, 0);
+        cluster.run();
+    }
 }
 
 #[test]
