@@ -12,7 +12,7 @@ use proffer_registry::{AccessChange, Change, Registry};
 use proffer_types::call::{Call, ConnectionId, MasterChange, ReplyId};
 use proffer_types::command::{AdminId, Command, Entry};
 use proffer_types::event::{Refused, StreamEnd};
-use proffer_types::{Caller, ClusterId, ClusterTime, Epoch, Master, MasterId, RequestId, Sight, level};
+use proffer_types::{Caller, ClusterId, ClusterTime, Epoch, Master, MasterId, Sight, level};
 
 use crate::audit;
 use crate::events::{self, Event};
@@ -398,7 +398,8 @@ impl Replica {
         if leadership.founded && self.known_level > 0 {
             leadership.founded = false;
             if self.known_level > self.registry.level() {
-                let call = AdminId { request: RequestId(FOUNDING_REQUEST), time: self.registry.time() };
+                let call =
+                    AdminId { request: level::FOUNDING_REQUEST, time: self.registry.time() };
                 let change = MasterChange::FinishUpgrade { level: self.known_level };
                 let time = leadership.time(now).max(self.registry.time());
                 let call = Call::ChangeMasters { call, change };
@@ -434,8 +435,6 @@ impl Replica {
 const TICKS_KEPT: usize = 64;
 /// The tag of the first entry of a cluster. The broker's tags start at 1.
 const FOUNDING_TAG: u64 = u64::MAX;
-/// The request in which a new cluster's log gets the highest level.
-const FOUNDING_REQUEST: u128 = 1;
 
 /// The stream that a call opens or was received on; `None` for unary calls.
 pub(crate) fn connection_of(call: &Call) -> Option<ConnectionId> {
@@ -483,7 +482,7 @@ mod tests {
         let (mut replica, key) = (Replica::new(Settings::default()), KeyId([1; 32]));
         let mut affects = |order| {
             let index = replica.registry().applied() + 1;
-            let call = AdminId { request: RequestId(index.into()), time: ClusterTime(0) };
+            let call = AdminId { request: proffer_types::RequestId(index.into()), time: ClusterTime(0) };
             let (caller, command) = (Caller::master(), Command::ChangeAccess { call, order });
             let entry = Entry { term: 1, time: ClusterTime(0), wall_ms: 0, caller, command };
             let data = proffer_wire::log::encode_entry(&entry, proffer_types::level::KNOWN);

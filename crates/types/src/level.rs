@@ -5,10 +5,12 @@
 //! level in force. It rises when an operator finishes an upgrade, and never falls: from then on, programs of earlier
 //! versions refuse the log.
 
+use crate::RequestId;
 use crate::access::{AccessOrder, Action, Policy};
 use crate::claim::ClaimOrder;
 use crate::command::{Command, Operation};
 use crate::maintenance::{NO_DEADLINE, ServiceOrder};
+use crate::settings::Name;
 
 /// The level of every log that was written before there were levels.
 pub const FIRST: u32 = 1;
@@ -16,8 +18,10 @@ pub const FIRST: u32 = 1;
 /// keys, accounts and secrets, and tasks that are refused because an account may not launch them; 4 adds other cluster
 /// keys, and images of containers with what came with them; 5 adds volumes, downloads, several health checks, and the digests
 /// of images; 6 adds tasks with more than about 8 KiB of files or data; 7 adds everything that is new in version 0.3,
-/// 8 what is new in 0.4, and 9 what is new in 0.5.
-pub const KNOWN: u32 = V0_5;
+/// and each later release has one more.
+pub const KNOWN: u32 = V0_6;
+/// The id of the request that raises a new cluster to the highest version.
+pub const FOUNDING_REQUEST: RequestId = RequestId(1);
 /// The framework label in which `proffer-services` reports its [`KNOWN`] version for `finish-upgrade`, since 0.5.
 pub const LABEL: &str = "cluster_version";
 /// The level of logs that can have keys, accounts and secrets.
@@ -36,6 +40,8 @@ pub const V0_3: u32 = 7;
 pub const V0_4: u32 = 8;
 /// The cluster version of release 0.5.
 pub const V0_5: u32 = 9;
+/// The cluster version of release 0.6.
+pub const V0_6: u32 = 10;
 
 impl Command {
     /// The lowest level whose programs know this command and apply it alike.
@@ -87,6 +93,7 @@ impl Command {
             | Self::SetRoles { .. }
             | Self::ReportVolumes { .. } => V0_3,
             Self::ChangeNetwork { .. } => V0_4,
+            Self::SetSetting { order, .. } if order.name == Name::Defaults => V0_6,
             Self::NoteContact { .. } | Self::ResumeAgents(_) | Self::SetSetting { .. } => V0_5,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }

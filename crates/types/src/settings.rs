@@ -24,8 +24,33 @@ named_enum!(
         EdgeTrustedProxies = 3 "edge-trusted-proxies",
         /// Whether the edge proxy logs requests.
         EdgeAccessLog = 4 "edge-access-log",
+        /// The release whose defaults new services and jobs get.
+        Defaults = 5 "defaults",
     }
 );
+
+/// The value of [`Name::Defaults`]. An upgrade does not change it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Defaults {
+    #[default]
+    V0_5,
+    V0_6,
+}
+
+impl Defaults {
+    pub const LATEST: Self = Self::V0_6;
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::V0_5 => "0.5",
+            Self::V0_6 => "0.6",
+        }
+    }
+
+    pub fn from_name(name: &str) -> Option<Self> {
+        [Self::V0_5, Self::V0_6].into_iter().find(|it| it.name() == name)
+    }
+}
 
 impl Name {
     /// The canonical form of a value.
@@ -34,6 +59,10 @@ impl Name {
     /// What the value must be.
     pub fn normalize(self, value: &str) -> Result<String, String> {
         match (self, value.trim()) {
+            (Self::Defaults, DEFAULT) => Ok(Defaults::LATEST.name().into()),
+            (Self::Defaults, value) => Defaults::from_name(value.strip_suffix(".0").unwrap_or(value))
+                .map(|it| it.name().into())
+                .ok_or_else(|| "must be the release 0.5 or 0.6".into()),
             (_, DEFAULT) => Ok(DEFAULT.into()),
             (_, "") => Err(format!("is empty: use `{DEFAULT}` for the built-in behavior")),
             (_, value) if value.len() > VALUE_BYTES_MAX => {

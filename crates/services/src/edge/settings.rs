@@ -103,7 +103,9 @@ impl Reader {
             listed => listed?,
         };
         for row in listed {
-            let Some(name) = Name::from_name(&row.name).filter(|name| *name != Name::NetworkPool) else {
+            let Some(name) =
+                Name::from_name(&row.name).filter(|name| ![Name::NetworkPool, Name::Defaults].contains(name))
+            else {
                 continue;
             };
             let setting = self.import(name, Setting { set: row.set, imported: row.imported }).await;
@@ -114,7 +116,7 @@ impl Reader {
                     options.trusted_proxies = value.and_then(|it| parse_networks(it).ok())
                 }
                 Name::EdgeAccessLog => options.access_log = value == Some("true"),
-                Name::NetworkPool => {}
+                Name::NetworkPool | Name::Defaults => {}
             }
         }
         secrets.extend(self.inputs.options.default_certificate.clone());

@@ -15,7 +15,9 @@ pub(super) const KEY: &str = "format";
 /// The only format that releases up to 0.4 accept.
 const FIRST: u32 = 1;
 /// Adds pinned agents, suspension after a teardown, and pods that hand over their data.
-pub(super) const LATEST: u32 = 2;
+const V0_5: u32 = 2;
+/// Adds the defaults of 0.6, held runs and stored host names.
+pub(super) const LATEST: u32 = 3;
 /// No event reports the end of an upgrade.
 const PERIOD: Duration = Duration::from_secs(1);
 
@@ -31,17 +33,16 @@ pub(super) async fn read(backend: &impl Backend) -> Result<(u32, Expect), Error>
 }
 
 impl<B: Backend> Store<B> {
-    /// Marks the data with the latest format if the cluster version allows it. Returns whether it has that format.
-    pub(crate) async fn upgrade(&self, cluster_version: u32) -> Result<bool, Error> {
+    /// Marks the data with the format of the cluster version. Returns the cluster version that the data then requires.
+    pub(crate) async fn upgrade(&self, cluster_version: u32) -> Result<u32, Error> {
+        const FORMATS: [(u32, u32); 2] = [(LATEST, level::V0_6), (V0_5, level::V0_5)];
         let mut writer = self.writer.lock().await;
-        if writer.format < LATEST && cluster_version >= level::V0_5 {
-            writer.put_as(LATEST, Vec::new()).await?;
-            tracing::info!(
-                format = LATEST,
-                "earlier releases of proffer-services can no longer become active"
-            );
+        let allowed = FORMATS.into_iter().find(|(_, version)| cluster_version >= *version);
+        if let Some((format, _)) = allowed.filter(|(format, _)| writer.format < *format) {
+            writer.put_as(format, Vec::new()).await?;
+            tracing::info!(format, "earlier releases of proffer-services can no longer become active");
         }
-        Ok(writer.format == LATEST)
+        Ok(FORMATS.into_iter().find(|(format, _)| writer.format == *format).map_or(0, |(_, version)| version))
     }
 }
 
@@ -49,11 +50,11 @@ impl<B: Backend> Store<B> {
 pub(crate) async fn follow(term: Term) -> Error {
     loop {
         match term.store.upgrade(term.admin.cluster_version().await.unwrap_or(0)).await {
-            Ok(true) => {
+            Ok(level::KNOWN) => {
                 term.report(Outcome::Upgraded);
                 return std::future::pending().await;
             }
-            Ok(false) | Err(Error::Refused(_)) => tokio::time::sleep(PERIOD).await,
+            Ok(_) | Err(Error::Refused(_)) => tokio::time::sleep(PERIOD).await,
             Err(error) => return error,
         }
     }

@@ -202,9 +202,16 @@ async fn write(store: &Store<&Memory>, key: &str, bytes: usize) -> Result<(), Er
 #[tokio::test]
 async fn the_format_rises_with_the_cluster_version_and_never_falls() {
     let memory = Memory::default();
-    for (version, expected) in [(0, b"1"), (level::V0_4, b"1"), (level::V0_5, b"2"), (0, b"2")] {
+    for (version, expected) in [
+        (0, b"1"),
+        (level::V0_4, b"1"),
+        (level::V0_5, b"2"),
+        (0, b"2"),
+        (level::V0_6, b"3"),
+        (level::V0_5, b"3"),
+    ] {
         let store = Store::open(&memory).await.unwrap();
-        assert_eq!(store.upgrade(version).await.unwrap(), expected == b"2");
+        assert_eq!(store.upgrade(version).await.unwrap() >= level::V0_5, expected != b"1");
         write(&store, "job/a/x", 1).await.unwrap();
         assert_eq!(memory.entries.borrow()[format::KEY].0, expected);
     }

@@ -1,6 +1,6 @@
 //! Cluster-wide settings.
 
-use proffer_types::settings::DEFAULT;
+use proffer_types::settings::{DEFAULT, Defaults, Name};
 use proffer_wire::admin::v1 as pb;
 use serde::Serialize;
 use utoipa::ToSchema;
@@ -22,6 +22,9 @@ impl From<pb::ClusterSetting> for ClusterSetting {
         let (value, source, ignored) = match (given.set, given.imported) {
             (Some(set), imported) => (set, "set", imported),
             (None, Some(imported)) => (imported, "imported", None),
+            (None, None) if given.name == Name::Defaults.name() => {
+                (Defaults::default().name().to_owned(), "built-in", None)
+            }
             (None, None) => (DEFAULT.to_owned(), "built-in", None),
         };
         let warning = (ignored.filter(|ignored| *ignored != value)).map(|ignored| {

@@ -1,7 +1,8 @@
 //! The masters, and what their log may hold.
 
 use proffer_types::command::Rejection;
-use proffer_types::{Master, MasterId, level};
+use proffer_types::settings::{Defaults, Name, SettingOrder};
+use proffer_types::{Master, MasterId, RequestId, level};
 
 use super::Step;
 use crate::{AccessChange, Change, MastersChange};
@@ -10,10 +11,14 @@ use crate::{AccessChange, Change, MastersChange};
 const ACCESS_LEVEL: u32 = 3;
 
 impl Step<'_> {
-    pub(super) fn upgrade(&mut self, to: u32) -> Result<(), Rejection> {
+    pub(super) fn upgrade(&mut self, to: u32, request: RequestId) -> Result<(), Rejection> {
         // A level above what this program knows was refused when the entry was decoded.
         if to <= self.state.meta.level || to > level::KNOWN {
             return Err(Rejection::Stale);
+        }
+        if request == level::FOUNDING_REQUEST && self.state.meta.level == level::FIRST && to >= level::V0_6 {
+            let value = Some(Defaults::V0_6.name().into());
+            self.state.set_setting(&SettingOrder { name: Name::Defaults, value, is_import: false });
         }
         self.state.meta.level = to;
         self.tell(Change::Masters(MastersChange::Upgraded { level: to }));

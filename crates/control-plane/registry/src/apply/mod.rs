@@ -138,7 +138,9 @@ impl Step<'_> {
             Command::AdminTeardown { call, framework } => {
                 self.admin_call(call, |step| step.admin_teardown(*framework));
             }
-            Command::Upgrade { call, level } => self.admin_call(call, |step| step.upgrade(*level)),
+            Command::Upgrade { call, level } => {
+                self.admin_call(call, |step| step.upgrade(*level, call.request))
+            }
             Command::AddMaster { call, master, address, nonce, replaces } => {
                 self.admin_call(call, |step| step.add_master(*master, address, *nonce, *replaces));
             }
