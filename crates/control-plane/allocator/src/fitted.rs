@@ -117,7 +117,8 @@ impl Allocator {
         let (wants, is_queuing) = (self.client(client).wants.as_deref(), self.queuing.contains(client));
         let ordinary = (!is_queuing || self.wants_offers(self.client(client))).then(|| {
             self.accesses(client, wants, spot.agent).find_map(|access| {
-                self.take_ordinary(&access, wants, spot).filter(|_| !self.is_needless(&access, wants))
+                self.take_ordinary(&access, wants, spot)
+                    .filter(|_| !self.is_needless(&access, wants, spot.at))
             })
         });
         ordinary.flatten().or_else(|| is_queuing.then(|| self.take_queued(client, spot))?)

@@ -376,6 +376,22 @@ impl Ledger {
         })
     }
 
+    /// The highest account with a guarantee that `role` is in, and that a client under `own` is not.
+    pub(crate) fn other_guarantee(&self, role: &Role, own: Option<u32>) -> Option<u32> {
+        let is_other = |at: &u32| {
+            self.accounts[*at as usize].lines.iter().any(|it| it.guarantee[ALL] > 0)
+                && self.chain(own).all(|it| it != *at)
+        };
+        self.chain(self.account_of(role)).filter(is_other).last()
+    }
+
+    /// For each guaranteed kind, the guarantee less what the account consumes. Negative while it borrows.
+    pub(crate) fn unused_guarantee(&self, account: u32) -> Vec<(usize, i128)> {
+        let lines = self.accounts[account as usize].lines.iter().enumerate();
+        let guaranteed = lines.filter(|(_, it)| it.guarantee[ALL] > 0);
+        guaranteed.map(|(kind, it)| (kind, i128::from(it.guarantee[ALL]) - it.consumed)).collect()
+    }
+
     /// How much of each kind a client under `account` may take.
     pub(crate) fn room(&self, account: Option<u32>) -> PerKind {
         self.bounds(account).map(|bounds| bounds.under_limit().min(bounds.headroom)).collect()

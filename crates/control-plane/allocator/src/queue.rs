@@ -163,7 +163,7 @@ impl Allocator {
                 }
                 let placement = self.accesses(client, Some(wants), spot.agent).find_map(|access| {
                     Some(self.place_on(&access, wants, &[spot.at], None))
-                        .filter(|it| it.placed > 0 && !self.is_needless(&access, Some(wants)))
+                        .filter(|it| it.placed > 0 && !self.is_needless(&access, Some(wants), spot.at))
                 })?;
                 Some(if wants.is_gang {
                     Decision::Gang(client, wants.tag)

@@ -74,11 +74,16 @@ impl Allocator {
         .flatten()
     }
 
-    /// Whether a demand invokes its guarantee although it fits somewhere without that.
-    pub(crate) fn is_needless(&self, access: &Access, wants: Option<&Wants>) -> bool {
+    /// Whether a demand invokes its guarantee on an agent although it fits somewhere without that, or in the room of a later hold.
+    pub(crate) fn is_needless(&self, access: &Access, wants: Option<&Wants>, on: u32) -> bool {
         let Some(wants) = wants.filter(|it| access.guarantee.is_some() && !it.is_gang) else { return false };
         let plain = Access { guarantee: None, ..access.clone() };
-        self.open.iter().any(|at| self.place_on(&plain, wants, &[at], None).placed > 0)
+        let first_hold = |at| self.holds.all.iter().take_while(|it| !it.places.contains_key(&at)).count();
+        let own = first_hold(on);
+        self.open.iter().any(|at| {
+            self.place_on(&plain, wants, &[at], None).placed > 0
+                || (first_hold(at) > own && self.place_on(access, wants, &[at], None).placed > 0)
+        })
     }
 
     /// The holds that a demand must respect on an agent, or with `None` under a quota.
@@ -97,7 +102,11 @@ impl Allocator {
             });
             is_there(hold) && !(is_service || is_earlier || is_guaranteed || hold.lends_until(access.ends_ms))
         };
-        self.holds.all.iter().enumerate().filter(binds).map(|(_, hold)| hold)
+        // A detour is of no use if later holds keep its role out.
+        let has_detour =
+            |hold: &Hold| hold.detours.iter().any(|it| Some(it.at) == at && self.is_for(it, access.client));
+        let count = self.holds.all.iter().position(has_detour).map_or(usize::MAX, |position| position + 1);
+        self.holds.all.iter().take(count).enumerate().filter(binds).map(|(_, hold)| hold)
     }
 
     pub(super) fn has_earmark(&self, client: u32, at: u32) -> bool {
@@ -119,10 +128,21 @@ impl Allocator {
             let place = &hold.places[&spot.at];
             plus(less(&less(&plus(place.need.clone(), &place.before), &place.coming), &most), &most)
         });
+        let kept = plus(kept, &self.detours_on(spot.at, access));
         // No hold can keep a vacancy from its owner.
         let kept = less(free, &self.vacancies(spot.at, None)).intersection(&kept);
         let kept = plus(kept, &self.vacancies(spot.at, (access.tag == 0).then_some(access.client)));
         if kept.is_empty() { Cow::Borrowed(free) } else { Cow::Owned(less(free, &kept)) }
+    }
+
+    /// What is kept on an agent for other roles' guaranteed tasks. Services, guarantees and earlier holds may use it.
+    fn detours_on(&self, at: u32, access: &Access) -> Resources {
+        let is_batch = self.rank(access.client, self.purpose(access.client, access.tag)) == Purpose::Batch;
+        let holds = &self.holds.all[..access.own.unwrap_or(self.holds.all.len())];
+        let detours =
+            holds.iter().filter(|_| is_batch && access.guarantee.is_none()).flat_map(|it| &it.detours);
+        let kept = detours.filter(|it| it.at == at && !self.is_for(it, access.client));
+        kept.fold(Resources::new(), |sum, it| plus(sum, &it.amounts.clone().into()))
     }
 
     /// What they leave of the client's room under quotas.

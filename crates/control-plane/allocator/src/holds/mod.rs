@@ -5,6 +5,7 @@
 //! their places, and `access.rs` says who may use held room.
 
 mod access;
+mod guaranteed;
 mod plan;
 mod starved;
 
@@ -97,6 +98,9 @@ pub(crate) struct Hold {
     is_guaranteed: bool,
     /// By agent. Empty while it waits for room under a limit.
     pub(crate) places: BTreeMap<u32, Place>,
+    detours: Vec<guaranteed::Detour>,
+    /// When all of those were last needed.
+    detours_ms: u64,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -119,6 +123,11 @@ impl Hold {
     pub(crate) fn count(&self, at: u32, item: usize) -> u64 {
         let instances = self.places.get(&at).into_iter().flat_map(|place| &place.instances);
         instances.filter(|(of, _)| *of as usize == item).map(|(_, count)| u64::from(*count)).sum()
+    }
+
+    /// The agents on which it keeps room.
+    fn agents(&self) -> impl Iterator<Item = u32> {
+        self.places.keys().copied().chain(self.detours.iter().map(|it| it.at))
     }
 
     fn wait_for(&mut self, time_ms: u64) {
@@ -335,10 +344,11 @@ impl Allocator {
             self.sorter.discharge(client, &old.total);
             self.sorter.charge(client, &new.total, false);
             if old.places != new.places
+                || old.detours != new.detours
                 || old.total != new.total
                 || old.lent_ms.max(self.now_ms + ACCEPT_MS) < new.lent_ms
             {
-                self.release_room(Vec::from_iter(old.places.keys().chain(new.places.keys()).copied()));
+                self.release_room(Vec::from_iter(old.agents().chain(new.agents())));
             }
             // A role within its guarantee passes held room while it sees other room, which may be gone now.
             for at in new.places.keys().filter(|at| !self.ledger.is_empty() && self.open.contains(**at)) {
@@ -358,7 +368,7 @@ impl Allocator {
         for hold in Vec::from_iter(self.holds.all.extract_if(.., |it| which(it))) {
             self.sorter.discharge(hold.client, &hold.total);
             self.holds.is_stale = true;
-            self.release_room(hold.places.into_keys());
+            self.release_room(hold.agents());
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proffer_types::Resources;
 use proffer_types::demand::{Purpose, Shape};
 
-use super::{Hold, NEVER, Occupants, Place, less, plus, scalars};
+use super::{Hold, NEVER, Occupants, PERIOD_MS, Place, RETRY_MS, less, plus, scalars};
 use crate::wants::{Wants, size};
 use crate::{Allocator, Reach};
 
@@ -74,7 +74,6 @@ struct Planner<'a, 'o> {
 impl Allocator {
     /// Also returns how many agents and tasks it has examined.
     pub(super) fn plan_hold(&self, client: u32, tag: u64, occupants: Occupants<'_>) -> (Option<Hold>, u64) {
-        let Some(wants) = self.client(client).tagged(tag) else { return (None, 0) };
         let expired = self.holds.expired.get(&(client, tag));
         let occupants = &|agent| {
             let mut tasks = occupants(agent);
@@ -83,6 +82,33 @@ impl Allocator {
             });
             tasks
         };
+        let (hold, mut work) = self.plan_among(client, tag, occupants);
+        let Some(hold) = hold else { return (None, work) };
+        match self.detours(&hold, occupants, &mut work) {
+            Ok(detours) => {
+                // A successor is stated only after its predecessor has ended, and must still find its room.
+                let old = self.holds.position(client, tag).map(|at| &self.holds.all[at]).filter(|old| {
+                    old.detours.len() > detours.len() && self.now_ms < old.detours_ms + PERIOD_MS + RETRY_MS
+                });
+                let (detours, detours_ms) =
+                    old.map_or((detours, self.now_ms), |it| (it.detours.clone(), it.detours_ms));
+                (Some(Hold { detours, detours_ms, ..hold }), work)
+            }
+            Err(staying) => {
+                let (hold, more) = self.plan_among(client, tag, &|agent| {
+                    let all = occupants(agent).into_iter().enumerate();
+                    all.filter(|(position, _)| !staying.contains(&(agent, *position)))
+                        .map(|it| it.1)
+                        .collect()
+                });
+                (hold, work + more)
+            }
+        }
+    }
+
+    /// Counts on the room of all `occupants`.
+    fn plan_among(&self, client: u32, tag: u64, occupants: Occupants<'_>) -> (Option<Hold>, u64) {
+        let Some(wants) = self.client(client).tagged(tag) else { return (None, 0) };
         let (rank, own) = (self.rank(client, wants.purpose), self.holds.position(client, tag));
         let (earlier, later) = self
             .holds
@@ -118,6 +144,8 @@ impl Allocator {
                     total: Resources::new(),
                     is_guaranteed,
                     places: BTreeMap::new(),
+                    detours: Vec::new(),
+                    detours_ms: self.now_ms,
                 };
                 let mut planner =
                     Planner { allocator: self, occupants, wants, old, earlier, later, hold, work: 1 };

@@ -1,5 +1,7 @@
 //! Queues on a full cluster: single rules, and random histories. `PROFFER_HOLD_SEEDS=0..1000` selects other histories.
 
+mod guarantees;
+
 use std::collections::BTreeMap;
 
 use proffer_types::demand::{Demand, Purpose, QueueEntry, Shape};
@@ -555,15 +557,20 @@ fn history(seed: u64) -> usize {
     panic!("jobs never start: {:#?}", world.engine.holds);
 }
 
-#[test]
+/// The sum of the histories' results.
 #[expect(clippy::disallowed_methods, reason = "the seeds of a test")]
-fn held_requests_start_in_time_and_no_usable_room_stays_idle() {
+fn for_each_seed(history: fn(u64) -> usize) -> usize {
     let seeds = std::env::var("PROFFER_HOLD_SEEDS").unwrap_or_else(|_| "0..60".into());
     let (first, end) = seeds.split_once("..").unwrap();
     let one = |seed| {
         std::panic::catch_unwind(|| history(seed)).unwrap_or_else(|_| panic!("seed {seed} has failed"))
     };
-    assert!((first.parse().unwrap()..end.parse().unwrap()).map(one).sum::<usize>() > 20);
+    (first.parse().unwrap()..end.parse().unwrap()).map(one).sum()
+}
+
+#[test]
+fn held_requests_start_in_time_and_no_usable_room_stays_idle() {
+    assert!(for_each_seed(history) > 20);
 }
 
 #[test]
