@@ -140,6 +140,16 @@ groups:
             Their instances do not fit on any agent, or keep failing. `proffer service list` shows which, and
             `proffer service explain ID` shows why.
 
+      - alert: ProfferJobBlocked
+        expr: max by (id) (proffer_jobs_blocked) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The job {{ $labels.id }} waits for an unreachable agent
+          description: >-
+            Its task may still run there, and is not given up. `proffer job explain {{ $labels.id }}` shows how to end the wait.
+
       - alert: ProfferJobOverdue
         expr: max by (id) (proffer_jobs_overdue) > 0
         for: 5m

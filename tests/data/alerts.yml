@@ -57,6 +57,8 @@ tests:
         values: 0.85x20 stale
       - series: proffer_edge_certificate_expiry_timestamp_seconds{instance="a", secret="proffer/edge"}
         values: 1000000x20 stale
+      - series: proffer_jobs_blocked{instance="a", id="backup"}
+        values: 1x20 stale
       - series: proffer_jobs_overdue{instance="a", id="backup"}
         values: 1x20 stale
     promql_expr_test:
@@ -70,6 +72,8 @@ tests:
           - labels: '{alertname="ProfferVolumeFillsUp"}'
             value: 1
           - labels: '{alertname="ProfferEdgeCertificateExpires"}'
+            value: 1
+          - labels: '{alertname="ProfferJobBlocked"}'
             value: 1
           - labels: '{alertname="ProfferJobOverdue"}'
             value: 1

@@ -265,6 +265,7 @@ impl Active {
         let rollouts = Box::pin(crate::api::rollouts::run(services.clone()));
         let autoscaler = Box::pin(crate::autoscale::run(term.clone(), services.clone()));
         let output = Box::pin(crate::jobs::output::keep_last_lines(jobs.client.clone(), identity.framework));
+        let guarantees = Box::pin(jobs.poll_guarantees());
         let growth = Box::pin(crate::growth::run(admin.clone(), services.clone()));
         let mut workers = JoinSet::new();
         let (edge_calls, calls) = mpsc::unbounded_channel();
@@ -306,6 +307,7 @@ impl Active {
                 error = Box::pin(store::format::follow(upgrading)) => error.into(),
                 never = autoscaler => match never {},
                 never = settings => match never {},
+                never = guarantees => match never {},
                 never = growth => match never {},
                 never = output => match never {},
             }

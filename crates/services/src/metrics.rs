@@ -155,12 +155,21 @@ fn of_jobs(snapshot: Option<&Snapshot>) -> Catalogue {
         &["id"],
         "1 if a scheduled time of a job has passed without a success",
     );
+    let blocked = list.gauges(
+        "proffer_jobs_blocked",
+        &["id"],
+        "1 if a run of a job waits without a deadline for an unreachable agent",
+    );
     for entry in snapshot.iter().flat_map(|snapshot| snapshot.jobs.all()) {
         let (id, record) = (entry.id(), &entry.record);
         active.set(&[id], entry.active.len() as f64);
         ended.add(&[id, "succeeded"], record.successes.count as f64);
         ended.add(&[id, "failed"], record.failures.count as f64);
         last.set(&[id], (record.successes.last_ms.unwrap_or(0) / 1_000) as f64);
+        blocked.set(
+            &[id],
+            u8::from(snapshot.is_some_and(|it| it.tasks.is_blocked(entry, crate::now_ms()))).into(),
+        );
         overdue.set(&[id], u8::from(entry.is_overdue()).into());
     }
     list

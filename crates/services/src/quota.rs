@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proffer_client::AdminClient;
 use proffer_deployments::Obstacle;
+use proffer_jobs::Guarantee;
 use proffer_marathon::status::Cause;
 use proffer_types::{Quantities, Role};
 use tokio::sync::watch;
@@ -59,4 +60,17 @@ pub(crate) async fn ask(admin: &AdminClient, (role, need): &(Role, Quantities)) 
         _ => Cause::Preemption,
     };
     Some(Obstacle { cause, message: first.text, help: Some(answer.advice).filter(|help| !help.is_empty()) })
+}
+
+/// The roles' guarantees, each before those of its sub-roles. Errors count as none. It costs the leader a pass over all tasks.
+pub(crate) async fn guarantees(admin: &AdminClient) -> Vec<Guarantee> {
+    let roles = admin.clone().with_deadline(5 * PERIOD).roles().await.unwrap_or_default();
+    let guarantees = roles.into_iter().filter_map(|row| {
+        let [amounts, consumed] = [row.guarantee?, row.consumed?].map(|quota| {
+            Quantities::from_amounts(quota.amounts.iter().map(|(kind, amount)| (kind.as_str(), *amount)))
+                .scalar_array()
+        });
+        Some(Guarantee { role: Role::new(&row.name).ok()?, amounts, consumed })
+    });
+    guarantees.filter(|it| it.amounts != [0; 4]).collect()
 }

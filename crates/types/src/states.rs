@@ -101,6 +101,8 @@ word_enum!(
         Failed = "FAILED",
         Missed = "MISSED",
         Skipped = "SKIPPED",
+        Held = "HELD",
+        Blocked = "BLOCKED",
     }
 );
 

@@ -106,3 +106,34 @@ async fn a_new_service_takes_room_from_its_own_array_and_no_other_team_gets_it()
     let run = newest(&cli, "ml.fill", "ACTIVE").await;
     assert_eq!(json!([run["running"], run["failed"]]), json!([1, 0]));
 }
+
+#[tokio::test]
+async fn a_held_array_starts_when_released_and_is_queued_again_after_a_drain() {
+    let services = Services::start(Options { agents: 1, ..Options::default() }, 1).await;
+    let cli = Cli(&services.cluster);
+    let script = "[ $PROFFER_ATTEMPT = 2 ] || exec sleep 3600";
+    create(&cli, "sweep --array 1", script).await;
+    create(&cli, "once --array 1 --retries 0", script).await;
+    cli.exits(0, "cluster set defaults 0.5").await;
+    create(&cli, "old --array 1", script).await;
+
+    cli.exits(6, "job hold sweep").await;
+    let run = cli.json("job run sweep --hold").await;
+    for id in ["once", "old"] {
+        cli.exits(0, &format!("job run {id}")).await;
+        newest(&cli, id, "ACTIVE").await;
+    }
+    assert_eq!(cli.json("job show sweep").await["last_run"]["status"], "INITIAL");
+    let path = format!("/ui/jobs/sweep/runs/{}", run["id"].as_str().expect("an id"));
+    assert!(page(&cli.0.masters[0].address, &path).await.contains(">Release<"));
+    cli.exits(0, "job release sweep").await;
+    newest(&cli, "sweep", "ACTIVE").await;
+
+    let agents = cli.json("agent list").await;
+    let agent = agents["agents"][0]["id"].as_str().expect("an id");
+    cli.exits(0, &format!("agent drain {agent} --deadline 1s --wait")).await;
+    cli.exits(0, &format!("agent reactivate {agent}")).await;
+    for (id, status) in [("sweep", "SUCCESS"), ("once", "FAILED"), ("old", "FAILED")] {
+        newest(&cli, id, status).await;
+    }
+}

@@ -51,6 +51,9 @@ pub(crate) enum JobVerb {
         /// Run only the indexes that did not succeed in the newest run, with that run's variables.
         #[arg(long)]
         failed: bool,
+        /// Queue the run, but start no task until `job release`.
+        #[arg(long)]
+        hold: bool,
         /// Wait until the run ends, and exit with 0 only if it succeeds. Ctrl-C does not stop the run.
         #[arg(long)]
         wait: bool,
@@ -66,6 +69,10 @@ pub(crate) enum JobVerb {
         #[arg(value_name = "RUN", value_parser = run_id)]
         run: Option<String>,
     },
+    /// Keep the active runs of a job from starting tasks. Tasks that run continue.
+    Hold(JobRuns),
+    /// Let held runs start tasks again.
+    Release(JobRuns),
     /// List the runs of a job, and its missed and skipped times, newest first.
     Runs(JobId),
     /// Print the output of one attempt: of a failed run the one that failed, otherwise the newest.
@@ -95,6 +102,15 @@ pub(crate) struct JobId {
     /// The job's id, as in backup, eng/backup or eng.backup.
     #[arg(value_name = "ID", value_parser = job_id)]
     pub(crate) job: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct JobRuns {
+    #[command(flatten)]
+    pub(crate) id: JobId,
+    /// Only this run.
+    #[arg(value_name = "RUN", value_parser = run_id)]
+    pub(crate) run: Option<String>,
 }
 
 #[derive(Debug, Args)]
@@ -134,7 +150,7 @@ const REFUSED: [&str; 6] = ["name", "ports", "publish", "interactive", "tty", "d
     mut_arg("role", |arg| arg.hide_default_value(true).help("A role within the first part of the id, as in eng/alice")),
     mut_arg("revocable", |arg| arg.help("Run only on idle resources of other tasks, and again after each eviction. Needs agents that oversubscribe")),
     mut_arg("array", |arg| arg.value_name("N").value_parser(array)),
-    mut_arg("retries", |arg| arg.help("Retry each index, or the whole gang, up to N times after a failure, with a growing delay")),
+    mut_arg("retries", |arg| arg.default_value(None).help("Retry each index, or the whole gang, up to N times after a failure, with a growing delay. With 0, each task runs at most once [default: none, but an array's task runs again if the cluster stops or loses it]")),
     mut_arg("network", |arg| arg.value_name("host|bridge|NAME").help("`host`: the node's network; `bridge`: a private address; or a named network [default: host]")),
     mut_arg("no_entrypoint", |arg| arg.help("Run the command through the image's /bin/sh, without its entrypoint")),
     mut_arg("file", |arg| arg.value_parser(parse::service_file)),
@@ -170,6 +186,9 @@ pub(crate) struct CreateArgs {
     /// The time limit of each attempt, as in 30m.
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
     pub(crate) timeout: Option<String>,
+    /// How long to wait for a task on an unreachable agent [default: 5m; never with writable storage or --concurrency forbid or replace].
+    #[arg(long, value_name = "TIME|never", value_parser = give_up_time)]
+    pub(crate) give_up_after: Option<String>,
     /// From -1000 to 1000. Within a role, higher numbers start first [default: 0].
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
     pub(crate) priority: Option<i32>,
@@ -217,4 +236,8 @@ fn array(text: &str) -> Result<u32, String> {
 /// The text is kept, so that the definition shows what was typed.
 fn time_limit(text: &str) -> Result<String, String> {
     parse::duration(text).map(|_| text.into())
+}
+
+fn give_up_time(text: &str) -> Result<String, String> {
+    if text.eq_ignore_ascii_case("never") { Ok(text.into()) } else { time_limit(text) }
 }

@@ -133,8 +133,8 @@ pub(crate) struct RunArgs {
     #[arg(short, long)]
     pub(crate) detach: bool,
     /// Relaunch a task that fails, is lost with its node, or is preempted or evicted, up to N times. A task that was killed on request is not relaunched.
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=1_000), conflicts_with_all = ["detach", "interactive"])]
-    pub(crate) retries: u32,
+    #[arg(long, value_name = "N", default_value = "0", value_parser = clap::value_parser!(u32).range(..=1_000), conflicts_with_all = ["detach", "interactive"])]
+    pub(crate) retries: Option<u32>,
     /// Also run on revocable resources: CPU and memory that other tasks hold but leave idle. Such a task is evicted when they need it back, so combine this with --retries.
     #[arg(long, conflicts_with_all = ["disk", "ports", "publish"])]
     pub(crate) revocable: bool,

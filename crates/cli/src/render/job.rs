@@ -19,6 +19,7 @@ fn status(run: &Run) -> (&'static str, Color) {
         Status::Success => ("SUCCESS", Color::Green),
         Status::Failed => ("FAILED", Color::Red),
         _ if run.stopping => ("STOPPING", Color::Yellow),
+        _ if run.held_by.is_some() => (JobState::Held.name(), Color::DarkGrey),
         Status::Initial => ("INITIAL", Color::Yellow),
         Status::Starting => ("STARTING", Color::Yellow),
         Status::Active => ("ACTIVE", Color::Cyan),
@@ -32,6 +33,7 @@ fn status_cell(run: &Run) -> Cell {
 
 fn state(job: &Job) -> (&'static str, Color) {
     match job {
+        Job { blocked: Some(_), .. } => (JobState::Blocked.name(), Color::Red),
         Job { paused: true, .. } => (JobState::Paused.name(), Color::DarkGrey),
         Job { overdue: true, .. } => (JobState::Overdue.name(), Color::Red),
         Job { active_runs: 1.., .. } => (JobState::Active.name(), Color::Cyan),
@@ -127,6 +129,7 @@ impl Record for Job {
             ("job", format!("{} ({})", clean(&self.id), kind(self.kind, self.size))),
             ("description", one_line(&self.description)),
             ("state", state(self).0.into()),
+            ("blocked", one_line(self.blocked.as_deref().unwrap_or_default())),
             ("role", clean(&self.role)),
             ("after", clean(&self.dependencies.join(", "))),
         ];
@@ -313,6 +316,17 @@ pub(crate) fn stopped(job: &str, runs: &[Run]) -> String {
         format!("run {} of {job} {state}\n", clean(&run.id))
     };
     if runs.is_empty() { format!("{job} has no active run") } else { runs.iter().map(line).collect() }
+}
+
+/// The result of `job hold` or `job release`, as a line.
+pub(crate) fn held(run: &Run) -> String {
+    let (job, id) = (clean(&run.job), clean(&run.id));
+    match run.held_by {
+        Some(_) => {
+            format!("run {id} of {job} is held: it starts no task until `proffer job release {job} {id}`\n")
+        }
+        None => format!("run {id} of {job} is released\n"),
+    }
 }
 
 /// What a run is waiting for, what each agent lacks, and what would help.

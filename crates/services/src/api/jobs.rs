@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use proffer_client::api::Response;
 use proffer_client::rows::MasterRow;
+use proffer_cluster::Defaults;
 use proffer_jobs::status::{Explanation, Runs, Saved, Start};
-use proffer_jobs::{Definition, Entry, Job, Jobs, Refusal, Report, Run, Schedule, TaskName, parse_job};
+use proffer_jobs::{
+    Definition, Entry, Guarantee, Job, Jobs, Refusal, Report, Run, Schedule, TaskName, parse_job,
+};
 use proffer_marathon::preview::{Action, Effect, difference};
 use proffer_marathon::repeated_keys;
 use proffer_types::{Role, level};
@@ -105,7 +108,7 @@ impl<'a> JobCall<'a> {
     }
 
     /// Gives a job its role, if the caller may define it there.
-    fn authorize(&self, job: Job, mode: Mode) -> Result<Definition, Fault> {
+    fn authorize(&self, mut job: Job, mode: Mode, defaults: Defaults) -> Result<Definition, Fault> {
         let (access, id) = (self.call.access.clone(), job.id.clone());
         // A job keeps its role, so one from before the cluster was secured stays in the default role.
         let known = self.job(&id).map(|entry| entry.role().clone());
@@ -154,7 +157,13 @@ impl<'a> JobCall<'a> {
                 format!("{caller} may not add jobs in the role {role}: use an id such as {own}.{name}"),
             ));
         }
+        let has_0_6_defaults =
+            self.job(&id).map_or(defaults >= Defaults::V0_6, |it| it.record.definition.has_0_6_defaults);
+        if has_0_6_defaults && self.call.flag("requeue-by-default", false)? {
+            job.requeue();
+        }
         let mut definition = Definition::new(job, role);
+        definition.has_0_6_defaults = has_0_6_defaults;
         require_launch(&access, &definition)?;
         let needs = task_spec::features_of(&task_spec::of_job(&definition, true)?, &definition.role);
         definition.features = needs;
@@ -181,7 +190,12 @@ impl<'a> JobCall<'a> {
         mode: Mode,
     ) -> Result<(Entry, bool, Vec<String>), Fault> {
         let (access, id) = (self.call.access.clone(), job.id.clone());
-        let definition = self.authorize(job, mode)?;
+        if job.is_unknown_to_0_5() {
+            self.require_0_6("`requeue` or `giveUpAfter`").await?;
+        }
+        // Not from the view, which may be older than a `cluster set` that has just returned.
+        let defaults = Box::pin(crate::observe::defaults(&self.call.services.jobs.admin)).await;
+        let definition = self.authorize(job, mode, defaults.map_err(|error| Fault::new(503, error))?)?;
         let warnings = self.check_references(&definition).await?;
         let admin = self.call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE);
         require_upgraded(&admin.masters().await.unwrap_or_default())?;
@@ -221,6 +235,9 @@ impl<'a> JobCall<'a> {
         // A run waits for a volume, but fails without its secrets.
         let secrets = Workload::of_job(&entry.record.definition).secrets();
         Box::pin(references::require_secrets(self.call, secrets, "No run was started")).await?;
+        if start.hold {
+            self.require_0_6("holding a run").await?;
+        }
         let started = self.edit(id, |jobs, entry, access, now| {
             require_launch(access, &entry.record.definition)?;
             Ok(jobs.start(entry, access.author(), start, now)?)
@@ -234,12 +251,52 @@ impl<'a> JobCall<'a> {
         let entry = self
             .edit(id, move |_, entry, access, _| Ok(entry.stop(own.as_deref(), &access.author())))
             .await?;
-        let stopped =
-            Vec::from_iter(entry.active.iter().filter(|it| run.is_none_or(|id| id == &*it.id)).cloned());
-        match run.filter(|_| stopped.is_empty()) {
-            Some(run) => Err(missing_run(id, run)),
-            None => Ok(stopped),
+        active_runs(&entry, run)
+    }
+
+    /// Holds or releases one active run, or all, and returns them.
+    async fn hold(&self, id: &str, run: Option<&str>, is_held: bool) -> Result<Vec<Arc<Run>>, Fault> {
+        self.require_0_6("holding a run").await?;
+        let own = run.map(str::to_owned);
+        let edit = self.edit(id, move |_, entry, access, now| {
+            let released = active_runs(entry, own.as_deref())?.into_iter().filter(|_| !is_held);
+            released
+                .filter_map(|run| run.definition.clone())
+                .try_for_each(|it| require_launch(access, &it))?;
+            Ok(entry.hold(own.as_deref(), is_held.then(|| access.author()).as_deref(), now))
+        });
+        active_runs(&edit.await?, run)
+    }
+
+    /// Stops, holds or releases runs.
+    async fn act(&self, verb: &str, id: &str, run: Option<&str>) -> Result<Vec<Arc<Run>>, Fault> {
+        if verb == "stop" { self.stop(id, run).await } else { self.hold(id, run, verb == "hold").await }
+    }
+
+    /// Refuses what a standby of release 0.5 would ignore if it took over.
+    async fn require_0_6(&self, what: &str) -> Result<(), Fault> {
+        let version = Box::pin(self.call.services.jobs.admin.cluster_version()).await;
+        match version.map_err(|error| Fault::new(503, error))? {
+            level::V0_6.. => Ok(()),
+            _ => Err(Fault::new(
+                412,
+                format!(
+                    "{what} needs cluster version {}: run `proffer admin finish-upgrade` (UPGRADE_UNFINISHED)",
+                    level::V0_6
+                ),
+            )),
         }
+    }
+
+    /// Names the roles whose guarantees leave a job no room, as far as the caller may see them.
+    fn guarantees_in_the_way(&self, definition: &Definition, guarantees: &[Guarantee]) -> Option<String> {
+        let roles = self.report().guarantees_in_the_way(definition, guarantees);
+        let names = roles
+            .iter()
+            .map(Role::as_str)
+            .map(|it| if self.call.access.sees(it) { it } else { "another role" });
+        let names = Vec::from_iter(std::collections::BTreeSet::from_iter(names));
+        (!names.is_empty()).then(|| format!("guarantee of {}", names.join(" and ")))
     }
 
     fn detail(&self, entry: &Entry) -> Response {
@@ -282,6 +339,10 @@ impl<'a> JobCall<'a> {
 
     async fn explain(&self, entry: &Entry) -> Explanation {
         let mut explanation = self.report().explain(entry);
+        let guarantees = match explanation.runs.iter().any(|it| it.cause == "no_room") {
+            true => Box::pin(quota::guarantees(&self.call.services.jobs.admin)).await,
+            false => Vec::new(),
+        };
         let runs = explanation.runs.iter_mut().zip(&entry.active);
         for (waiting, run) in
             runs.filter(|(it, _)| ["offers", "no_room"].contains(&&*it.cause)).take(QUESTIONS_MAX)
@@ -291,9 +352,27 @@ impl<'a> JobCall<'a> {
             {
                 (waiting.cause, waiting.message) = ("quota".into(), obstacle.message);
                 waiting.would_help = obstacle.help;
+            } else if let Some(whose) =
+                run.definition.as_ref().and_then(|it| self.guarantees_in_the_way(it, &guarantees))
+            {
+                waiting.cause = "guarantee".into();
+                waiting.message = format!(
+                    "Jobs within the {whose} use room that it needs, and their successors come first"
+                );
+                waiting.would_help = Some(
+                    "more agents, a smaller job, or lowering that guarantee with `proffer role set`".into(),
+                );
             }
         }
         explanation
+    }
+}
+
+fn active_runs(entry: &Entry, run: Option<&str>) -> Result<Vec<Arc<Run>>, Fault> {
+    let runs = Vec::from_iter(entry.active.iter().filter(|it| run.is_none_or(|id| id == &*it.id)).cloned());
+    match run.filter(|_| runs.is_empty()) {
+        Some(run) => Err(missing_run(entry.id(), run)),
+        None => Ok(runs),
     }
 }
 
@@ -313,7 +392,7 @@ pub(super) async fn dry_run(call: &Call) -> Reply {
         let id = value["id"].as_str().unwrap_or_default();
         let mut define = || {
             let parsed = parse_job(value, None, &draft.zones)?;
-            let definition = jobs.authorize(parsed.job, Mode::Either)?;
+            let definition = jobs.authorize(parsed.job, Mode::Either, jobs.report().cluster.defaults)?;
             if draft.get(id).is_some_and(|old| *old.role() != definition.role) {
                 return Err(Fault::new(409, "another role has a job with this id"));
             }
@@ -359,21 +438,24 @@ pub(super) async fn queue(call: &Call) -> Reply {
     queue.retain(|row| call.access.sees(&row.role));
     let mut rows = Vec::from_iter(&mut queue);
     rows.sort_by_key(|row| row.position);
+    let guarantees = match rows.is_empty() {
+        true => Vec::new(),
+        false => Box::pin(quota::guarantees(&call.services.jobs.admin)).await,
+    };
     for row in rows {
-        let Some(question) =
-            jobs.job(&row.job)?.run(&row.run).and_then(|run| question(run.definition.as_ref()?))
-        else {
+        let definition = jobs.job(&row.job)?.run(&row.run).and_then(|run| run.definition.as_deref());
+        let Some((definition, question)) = definition.and_then(|it| Some((it, question(it)?))) else {
             continue;
         };
         if !answers.contains_key(&question) && answers.len() < 2 * QUESTIONS_MAX {
-            let obstacle = quota::ask(&call.services.jobs.admin, &question).await;
-            answers.insert(
-                question.clone(),
-                obstacle.is_some_and(|it| it.cause != proffer_marathon::status::Cause::Preemption),
-            );
+            let answer = match quota::ask(&call.services.jobs.admin, &question).await {
+                Some(it) if it.cause != proffer_marathon::status::Cause::Preemption => Some("quota".into()),
+                _ => jobs.guarantees_in_the_way(definition, &guarantees),
+            };
+            answers.insert(question.clone(), answer);
         }
-        if answers.get(&question) == Some(&true) {
-            row.missing.push("quota".into());
+        if let Some(Some(obstacle)) = answers.get(&question) {
+            row.missing.push(obstacle.clone());
             row.expected_start_at = None;
         }
     }
@@ -410,17 +492,21 @@ pub(super) async fn route(call: &Call, segments: &[&str]) -> Reply {
         ("GET", [id, "runs", run]) => {
             ok(&report.run(jobs.job(id)?.run(run).ok_or_else(|| missing_run(id, run))?))
         }
-        ("POST", [id, "runs", run, "stop"]) => ok(&report.run(&jobs.stop(id, Some(run)).await?[0])),
-        ("POST", [id, "stop"]) => {
-            let runs = jobs.stop(id, None).await?.iter().rev().map(|run| report.summary(run)).collect();
+        ("POST", [id, "runs", run, verb @ ("stop" | "hold" | "release")]) => {
+            ok(&report.run(&jobs.act(verb, id, Some(run)).await?[0]))
+        }
+        ("POST", [id, verb @ ("stop" | "hold" | "release")]) => {
+            let runs = jobs.act(verb, id, None).await?.iter().rev().map(|run| report.summary(run)).collect();
             ok(&Runs { runs, omitted: Vec::new() })
         }
         (_, [] | [_, "explain" | "output"] | [_, "runs", _]) => Err(Fault::method("GET")),
         (_, [_]) => Err(Fault::method("GET, PUT, DELETE")),
         (_, [_, "runs"]) => Err(Fault::method("GET, POST")),
-        (_, [_, "pause" | "resume" | "start" | "stop"] | [_, "runs", _, "stop"]) => {
-            Err(Fault::method("POST"))
-        }
+        (
+            _,
+            [_, "pause" | "resume" | "start" | "stop" | "hold" | "release"]
+            | [_, "runs", _, "stop" | "hold" | "release"],
+        ) => Err(Fault::method("POST")),
         _ => Err(call.no_route()),
     }
 }

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use proffer_client::{Acknowledgement, CallError, Offer, TaskView};
 use proffer_cluster::{Cluster, Need, Requests};
-use proffer_jobs::{Displacer, Jobs, Room, Task, TaskName, Tasks, Want};
+use proffer_jobs::{Displacer, Guarantee, Jobs, Room, Task, TaskName, Tasks, Want};
 use proffer_types::TaskState;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
@@ -49,6 +49,8 @@ pub(super) struct Engine {
     refused: BTreeMap<Arc<str>, u64>,
     requested: Requests,
     needs: Vec<Need>,
+    /// Without what jobs consume. Current only while there are needs.
+    guarantees: Vec<Guarantee>,
     displacer: Displacer,
     launches_from_ms: u64,
     is_upgraded: bool,
@@ -82,6 +84,7 @@ impl Engine {
             requested,
             is_upgraded: false,
             needs: Vec::new(),
+            guarantees: Vec::new(),
             displacer: Displacer::default(),
             snapshots,
         };
@@ -128,6 +131,9 @@ impl Engine {
                 self.is_upgraded = is_upgraded;
             }
             Message::Needs(needs) => self.needs = needs,
+            Message::Guarantees(all) => {
+                self.guarantees = all.iter().map(|it| it.without_jobs(&self.jobs, &self.tasks)).collect();
+            }
             Message::Change(id, change) => self.changes.push((id, change)),
         }
     }
@@ -178,6 +184,7 @@ impl Engine {
         changed.extend(self.displacer.advance(
             &mut draft,
             &self.needs,
+            &self.guarantees,
             &self.tasks,
             &self.cluster.borrow().clone(),
             now,

@@ -11,17 +11,22 @@ pub(crate) mod output;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use proffer_client::{AdminClient, EventStream, Offer, TaskView};
 use proffer_cluster::{Cluster, Need};
-use proffer_jobs::{Entry, Jobs, TaskName, Tasks};
+use proffer_jobs::{Entry, Guarantee, Jobs, TaskName, Tasks};
 use tokio::sync::{mpsc, watch};
 
 use crate::Error;
 use crate::active::Term;
 use crate::store::Store;
 use crate::store::jobs::JobRecords;
+
+/// Well below the time for which a service waits before it displaces tasks.
+const GUARANTEES_PERIOD: Duration = Duration::from_secs(5);
 
 /// All jobs and their tasks at one moment.
 #[derive(Clone, Debug)]
@@ -43,6 +48,7 @@ enum Message {
     Offers(Vec<Offer>, bool),
     Change(Arc<str>, Change),
     Needs(Vec<Need>),
+    Guarantees(Vec<Guarantee>),
 }
 
 /// Reads and changes jobs during one term. Cheap to clone.
@@ -93,7 +99,7 @@ pub(crate) async fn suspend(store: &Store, now: u64) -> Result<(), crate::store:
 pub(crate) struct Link {
     pub(crate) client: Client,
     cluster: watch::Sender<Cluster>,
-    needs: Vec<Need>,
+    needs: watch::Sender<Vec<Need>>,
 }
 
 impl Link {
@@ -107,7 +113,7 @@ impl Link {
         let (engine, snapshots) = engine::Engine::load(term.clone(), clusters, tasks).await?;
         let (messages, inbox) = mpsc::unbounded_channel();
         let client = Client { snapshots, admin: term.admin.clone(), messages };
-        Ok((Self { client, cluster, needs: Vec::new() }, engine.run(inbox)))
+        Ok((Self { client, cluster, needs: watch::Sender::default() }, engine.run(inbox)))
     }
 
     /// Takes the status in the stream's last event.
@@ -129,9 +135,22 @@ impl Link {
         self.client.send(Message::Synced(false));
     }
 
-    pub(crate) fn set_needs(&mut self, needs: Vec<Need>) {
-        if needs != self.needs {
-            self.needs.clone_from(&needs);
+    /// Tells the engine the guarantees while services wait beside jobs. It cannot ask itself, because its future must be `Send`.
+    pub(crate) fn poll_guarantees(&self) -> impl Future<Output = Infallible> + use<> {
+        let (client, needs) = (self.client.clone(), self.needs.subscribe());
+        async move {
+            loop {
+                tokio::time::sleep(GUARANTEES_PERIOD).await;
+                if !needs.borrow().is_empty() && !client.snapshot().tasks.by_name.is_empty() {
+                    client.send(Message::Guarantees(crate::quota::guarantees(&client.admin).await));
+                }
+            }
+        }
+    }
+
+    pub(crate) fn set_needs(&self, needs: Vec<Need>) {
+        if needs != *self.needs.borrow() {
+            self.needs.send_replace(needs.clone());
             self.client.send(Message::Needs(needs));
         }
     }

@@ -157,15 +157,7 @@ impl Engine {
         if matches!(state, TaskState::Ended { .. }) && is_interruption(&view.status) {
             self.state.actual.interrupted(&name);
         }
-        self.state.actual.report(name.clone(), view.agent, state, now_ms());
-        if view.status.is_reclaimed()
-            || matches!(
-                view.status.reason,
-                Reason::HostRebooted | Reason::AgentDraining | Reason::AgentGone | Reason::AgentExpired
-            )
-        {
-            self.state.actual.excuse(&name);
-        }
+        self.state.actual.report(name, view.agent, state, now_ms());
     }
 
     fn next_list_ms(&self) -> u64 {
@@ -266,6 +258,7 @@ impl Engine {
                     tag: tag((&installation.name, at, shape.agent)),
                     shape,
                     is_at_limit,
+                    lost: actions.lost,
                 });
             }
         }

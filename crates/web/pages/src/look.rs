@@ -157,10 +157,10 @@ pub(crate) fn job(status: &str) -> State {
         Some(JobState::Stopping) => ("", MINUS),
         Some(JobState::Succeeded) => (PAST, TICK),
         Some(JobState::Failed) => (BAD, CROSS),
-        Some(JobState::Overdue) => (BAD, WARNING),
+        Some(JobState::Overdue | JobState::Blocked) => (BAD, WARNING),
         Some(JobState::Missed | JobState::Skipped) => (WARN, DASH),
         Some(JobState::Scheduled) => ("", DOTTED),
-        Some(JobState::Paused) => (PAST, MINUS),
+        Some(JobState::Paused | JobState::Held) => (PAST, MINUS),
         _ => (PAST, RING),
     };
     State::new(status, look)

@@ -158,7 +158,9 @@ pub(super) async fn act(
     let (request, next) = match action {
         ["run"] => (post("runs"), None),
         [verb @ ("stop" | "pause" | "resume")] => (post(verb), Some(job_url(id))),
-        ["runs", run, "stop"] => (post(&format!("runs/{}/stop", segment(run)?)), Some(run_url(id, run))),
+        ["runs", run, verb @ ("stop" | "hold" | "release")] => {
+            (post(&format!("runs/{}/{verb}", segment(run)?)), Some(run_url(id, run)))
+        }
         ["remove"] => {
             let query = if field(body, "stop").is_empty() { "" } else { "?stop=true" };
             (Request::new("DELETE", &format!("{path}{query}")), Some("/ui/jobs".into()))
@@ -199,6 +201,9 @@ pub(super) async fn notices(web: &Web, connection: &Connection, now_ms: u64) -> 
 
 /// What is wrong with a job, and the cause.
 fn trouble(job: &Job, now_ms: u64) -> Option<(&'static str, String)> {
+    if let Some(why) = &job.blocked {
+        return Some(("is blocked", format!("{why}.")));
+    }
     if let Some(why) = &job.misfit {
         return Some(("can never fit", format!("{why}.")));
     }

@@ -29,6 +29,8 @@ pub struct Need {
     pub shape: Shape,
     /// Whether the role's limit keeps them from room that is free.
     pub is_at_limit: bool,
+    /// How many of them replace instances that have ended.
+    pub lost: u32,
 }
 
 /// The shapes of one role for which services may have room held. The rest of its queue is for jobs.

@@ -106,6 +106,8 @@ pub struct Plan {
     pub(crate) growth: Vec<(Arc<Service>, Vec<proffer_types::demand::Shape>)>,
     /// The services whose wants replace instances that they have had.
     pub(crate) replacing: BTreeSet<proffer_marathon::PathId>,
+    /// How many instances a service with wants has lost, also during a deployment.
+    pub(crate) lost: BTreeMap<PathId, u32>,
     /// Instances to remove from the edge proxy.
     pub withdraw: Vec<InstanceId>,
     /// Tasks to kill.
@@ -228,6 +230,9 @@ impl<'a> Planner<'a> {
             && !(service.wants.is_empty() && service.delayed.is_empty())
         {
             self.plan.replacing.insert(service.id.clone());
+        }
+        if !service.wants.is_empty() {
+            self.plan.lost.extend(service.lost().map(|count| (service.id.clone(), count)));
         }
         if !service.residents.growth.is_empty() {
             self.plan.growth.extend(

@@ -46,6 +46,7 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
             tag: tag(key),
             shape: shapes[0].clone(),
             is_at_limit: false,
+            lost: 0,
         });
         requests.hold(&role, key, Purpose::Replacement, shapes.clone());
     }
@@ -83,6 +84,7 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
                 tag: tag(id.as_str()),
                 shape: shape.clone(),
                 is_at_limit,
+                lost: plan.lost.get(id).copied().unwrap_or(0),
             }));
             if !is_lost(want) && purpose(want) == Purpose::Replacement {
                 shapes.iter_mut().for_each(|shape| shape.count = 1);
@@ -198,4 +200,15 @@ fn residents(
         all.push(Shape { count: homeless().count() as u32, ..new });
     }
     Some(all)
+}
+
+impl crate::assess::Assessment<'_> {
+    /// How far it is below the size that it had before its present change, and still wants. `None` for a new service.
+    pub(crate) fn lost(&self) -> Option<u32> {
+        let before =
+            self.change.map_or(self.target, |(_, change)| self.desired.version(self.id, change.from?))?;
+        let size = self.matching.unwrap_or(before.spec.instances().min(self.target?.spec.instances()));
+        let alive = self.members.iter().filter(|it| !it.lost && !it.is_unreachable()).count() as u32;
+        Some(size.saturating_sub(alive + self.succeeded))
+    }
 }

@@ -106,6 +106,20 @@ impl Failures {
     }
 }
 
+impl Tasks {
+    /// The agents on which a run's tasks keep failing, while it has tasks on others, or one has just succeeded.
+    pub(crate) fn broken_agents(&self, run: &Run, role: &Role, now: u64) -> Vec<u64> {
+        let scope = (role.clone(), Some(Arc::clone(&run.job)));
+        let streaks = self.failures.0.range((scope.clone(), AgentId(0))..=(scope, AgentId(u64::MAX)));
+        let failing = streaks.filter(|(_, it)| it.count >= STREAK).map(|((_, agent), _)| agent.0);
+        let has_succeeded =
+            run.successes.back().and_then(|it| it.ended_ms).is_some_and(|at| now < at + PAUSE_MIN_MS);
+        failing
+            .filter(|agent| has_succeeded || self.of(&run.job, &run.id).any(|(_, it)| it.agent.0 != *agent))
+            .collect()
+    }
+}
+
 /// Decides once for all runs of a kind.
 pub(crate) struct Chooser<'a> {
     cluster: &'a Cluster,

@@ -152,6 +152,12 @@ pub(crate) struct Restart {
     pub(crate) policy: RestartPolicy,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) active_deadline_seconds: Option<u32>,
+    /// Runs a task again that the cluster has stopped or lost, even without retries.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) requeue: bool,
+    /// How long a task on an unreachable agent is waited for: a duration, or `never`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) give_up_after: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -229,6 +235,16 @@ impl Job {
         self.dependencies.iter().map(|parent| parent.id.as_str())
     }
 
+    /// Whether it has settings that release 0.5 would drop.
+    pub fn is_unknown_to_0_5(&self) -> bool {
+        self.run.restart.requeue || self.run.restart.give_up_after.is_some()
+    }
+
+    /// Sets `run.restart.requeue`.
+    pub fn requeue(&mut self) {
+        self.run.restart.requeue = true;
+    }
+
     /// Removes the constraints without a value, which Metronome accepts and ignores.
     pub(crate) fn drop_empty_constraints(&mut self) -> Vec<Warning> {
         let constraints = &mut self.run.placement.constraints;
@@ -294,6 +310,9 @@ pub struct Definition {
     pub role: Role,
     /// What an agent must support to run it.
     pub features: Vec<Requirement>,
+    /// Whether the job was first stored while the cluster setting `defaults` was 0.6 or later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_0_6_defaults: bool,
     #[serde(skip)]
     meaning: OnceLock<Result<(Spec, Policy), Invalid>>,
     #[serde(skip)]
@@ -309,6 +328,7 @@ impl Definition {
             job,
             role,
             features: Vec::new(),
+            has_0_6_defaults: true,
             meaning: OnceLock::new(),
             kind: OnceLock::new(),
             pools: OnceLock::new(),
@@ -322,6 +342,25 @@ impl Definition {
 
     pub fn policy(&self) -> Policy {
         self.meaning().map(|(_, policy)| *policy).unwrap_or_default()
+    }
+
+    /// Whether a task runs again, without using a retry, after its machine has rebooted or was lost.
+    pub(crate) fn survives_machines(&self) -> bool {
+        let policy = self.policy();
+        self.job.run.restart.requeue
+            || (self.has_0_6_defaults && (policy.retries > Some(0) || policy.is_revocable))
+    }
+
+    /// Whether it is a step of a Compose project's deployment.
+    pub(crate) fn is_migration(&self) -> bool {
+        self.job.labels.settings().project.is_some()
+    }
+
+    /// Whether it mounts a persistent volume or a host directory writable.
+    pub(crate) fn writes_storage(&self) -> bool {
+        self.meaning().is_ok_and(|(spec, _)| {
+            spec.mounts().any(|(_, it)| !it.read_only) || spec.written_directories().next().is_some()
+        })
     }
 
     /// How long an attempt can hold its resources, including the grace period of its kill.

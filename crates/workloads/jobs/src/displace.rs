@@ -1,4 +1,4 @@
-//! Makes room for a role's services by ending its own youngest attempts, if they are retried anyway. Gangs are spared.
+//! Makes room for a role's services by stopping its own youngest attempts, those that lose least first.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use proffer_cluster::{Accepts, Agent, AgentId, Cluster, Need, Requests, Scalars,
 use proffer_types::TaskState;
 use proffer_types::demand::{Demand, Purpose, QueueEntry, Shape};
 
-use crate::{Jobs, TaskName, Tasks};
+use crate::{Guarantee, Jobs, Run, TaskName, Tasks};
 
 /// Tasks may end by themselves meanwhile, and a guarantee takes its room from other roles first.
 const PATIENCE_MS: u64 = 20_000;
@@ -31,8 +31,43 @@ struct Wait {
     claimed: u32,
 }
 
+/// What stopping a task costs its run.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cost {
+    /// It runs again.
+    Restart,
+    /// Its whole gang runs again.
+    GangRestart,
+    Failure,
+}
+
+impl Cost {
+    /// `None` if the run's tasks are never stopped.
+    fn of(run: &Run, now: u64) -> Option<Self> {
+        let (definition, policy) = (run.definition.as_ref()?, run.policy());
+        let is_retried = policy.retries.is_some()
+            && !run.is_restored
+            && policy.deadline_ms.is_none_or(|it| now + PATIENCE_MS < run.created_ms + it);
+        let cost = match (is_retried, run.layout.is_gang()) {
+            (true, false) => Self::Restart,
+            (true, true) => Self::GangRestart,
+            (false, _) => Self::Failure,
+        };
+        let is_spared = match definition.has_0_6_defaults {
+            true => {
+                definition.is_migration()
+                    || !definition.job.labels.settings().mounts.is_empty()
+                    || (cost == Self::Failure && definition.writes_storage())
+            }
+            false => cost > Self::Restart,
+        };
+        (!is_spared && !policy.is_revocable).then_some(cost)
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Candidate<'a> {
+    cost: Cost,
     name: &'a TaskName,
     agent: AgentId,
     launch: u64,
@@ -41,10 +76,12 @@ struct Candidate<'a> {
 
 impl Displacer {
     /// Marks attempts to be killed. Returns the ids of the jobs that have changed.
+    /// `guarantees` are [without jobs](Guarantee::without_jobs).
     pub fn advance(
         &mut self,
         jobs: &mut Jobs,
         needs: &[Need],
+        guarantees: &[Guarantee],
         tasks: &Tasks,
         cluster: &Cluster,
         now: u64,
@@ -67,7 +104,19 @@ impl Displacer {
                 continue;
             }
             let Some(candidates) = candidates(jobs, need, tasks, now) else { continue };
-            let (instances, victims) = choose(need, candidates, cluster);
+            let each = need.shape.resources.unreserved_part().map(|it| it.scalar_array()).unwrap_or_default();
+            let own = guarantees.iter().filter(|it| need.role.is_within(&it.role));
+            let guaranteed = own.map(|it| it.room(each)).max().unwrap_or(0);
+            let allowed = [
+                (Cost::Restart, u64::MAX),
+                (Cost::GangRestart, guaranteed),
+                (Cost::Failure, guaranteed.min(need.lost.into())),
+            ];
+            let mut choices = allowed.into_iter().map(|(cost, most)| {
+                let most = most.min(need.shape.count.min(INSTANCES_MAX).into()) as u32;
+                choose(need, most, candidates.iter().filter(|it| it.cost <= cost).copied().collect(), cluster)
+            });
+            let (instances, victims) = choices.find(|(instances, _)| *instances > 0).unwrap_or_default();
             if instances == 0 || wait.claimed == 0 {
                 (wait.claimed, wait.due_ms) =
                     (instances, now + if instances == 0 { PATIENCE_MS } else { CLAIM_MS });
@@ -102,29 +151,29 @@ impl Displacer {
     }
 }
 
-/// The youngest first. `None` while earlier victims are still ending.
+/// The cheapest first, and then the youngest. `None` while earlier victims are still ending.
 fn candidates<'a>(jobs: &Jobs, need: &Need, tasks: &'a Tasks, now: u64) -> Option<Vec<Candidate<'a>>> {
     let mut all = Vec::new();
     for run in jobs.all().filter(|entry| entry.role().is_within(&need.owner)).flat_map(|entry| &entry.active)
     {
-        let policy = run.policy();
-        let is_retried = policy.retries.is_some()
-            && !run.is_restored
-            && policy.deadline_ms.is_none_or(|it| now + PATIENCE_MS < run.created_ms + it);
-        for (name, task) in tasks.of(&run.job, &run.id).filter(|(_, it)| {
-            is_retried
-                && !policy.is_revocable
-                && !run.layout.is_gang()
-                && !it.has_ended()
-                && it.status.state != TaskState::Unreachable
-        }) {
+        let Some(cost) = Cost::of(run, now) else { continue };
+        for (name, task) in tasks
+            .of(&run.job, &run.id)
+            .filter(|(_, it)| !it.has_ended() && it.status.state != TaskState::Unreachable)
+        {
             if run.displaced.contains(&name.index) {
                 return None;
             }
-            all.push(Candidate { name, agent: task.agent, launch: task.launch, amounts: run.amounts() });
+            all.push(Candidate {
+                cost,
+                name,
+                agent: task.agent,
+                launch: task.launch,
+                amounts: run.amounts(),
+            });
         }
     }
-    all.sort_by_key(|it| Reverse(it.launch));
+    all.sort_by_key(|it| (it.cost, Reverse(it.launch)));
     Some(all)
 }
 
@@ -138,13 +187,14 @@ fn cover<'a>(mut lack: Scalars, candidates: &[Candidate<'a>]) -> Option<Vec<Cand
     (lack == [0; 4]).then_some(victims)
 }
 
-fn less(all: Scalars, part: Scalars) -> Scalars {
+pub(crate) fn less(all: Scalars, part: Scalars) -> Scalars {
     [0, 1, 2, 3].map(|kind| all[kind].saturating_sub(part[kind]))
 }
 
-/// How many instances get room, and by the end of which tasks.
+/// How many instances get room, up to `most`, and by the end of which tasks.
 fn choose<'a>(
     need: &Need,
+    most: u32,
     mut candidates: Vec<Candidate<'a>>,
     cluster: &Cluster,
 ) -> (u32, BTreeSet<&'a TaskName>) {
@@ -165,7 +215,7 @@ fn choose<'a>(
     if free.values().any(|it| less(wanted, *it) == [0; 4]) {
         // Without a limit, something else keeps it from that room, and would keep it from more.
         // Which kind is limited is not known. CPUs come first, and the pause bounds the harm of a wrong guess.
-        let mut counts = (1..=shape.count.min(INSTANCES_MAX)).rev().filter(|_| need.is_at_limit);
+        let mut counts = (1..=most).rev().filter(|_| need.is_at_limit);
         let (count, taken) = counts
             .find_map(|count| {
                 Some((
@@ -188,6 +238,6 @@ fn choose<'a>(
     let mut options =
         Vec::from_iter(on_agents.filter_map(|own| cover(less(wanted, free.remove(&own[0].agent)?), own)));
     options.sort_by_key(|taken| (taken.len(), Reverse(taken.last().map(|it| it.launch))));
-    options.truncate(shape.count.min(INSTANCES_MAX) as usize);
+    options.truncate(most as usize);
     (options.len() as u32, options.iter().flatten().map(|it| it.name).collect())
 }

@@ -30,11 +30,14 @@ impl Jobs {
     /// Creates or replaces a job. With `schedules` of `None`, it keeps those that it has. A paused job stays paused.
     pub fn define(
         &self,
-        definition: Definition,
+        mut definition: Definition,
         schedules: Option<Vec<Schedule>>,
         now: u64,
     ) -> Result<Entry, Refusal> {
         self.check_parents(&definition)?;
+        if let Some(old) = self.get(&definition.job.id) {
+            definition.has_0_6_defaults = old.record.definition.has_0_6_defaults;
+        }
         let definition = Arc::new(definition);
         let mut entry = match self.get(&definition.job.id) {
             Some(entry) => entry.clone(),
@@ -172,6 +175,7 @@ impl Jobs {
         let mut entry = entry.clone();
         let run = entry.create(Cause { started_by: author, scheduled: None }, now);
         run.env = env;
+        run.held_by = start.hold.then(|| run.started_by.clone());
         run.repeats_ms = earlier.and_then(|it| it.scheduled_ms.or(it.repeats_ms));
         run.succeeded =
             earlier.filter(|it| !it.layout.is_gang()).map(|it| it.succeeded.clone()).unwrap_or_default();
@@ -251,6 +255,18 @@ impl Entry {
 
     pub fn schedules(&self) -> Vec<Schedule> {
         self.record.schedules.iter().map(|it| it.schedule.clone()).collect()
+    }
+
+    /// Keeps one active run, or all, from starting tasks; with `by` of `None`, releases them.
+    #[must_use]
+    pub fn hold(&self, run: Option<&str>, by: Option<&str>, now: u64) -> Self {
+        let mut entry = self.clone();
+        let chosen = entry.active.iter_mut().filter(|it| run.is_none_or(|id| id == &*it.id));
+        for run in chosen.filter(|it| it.held_by.is_some() != by.is_some()).map(Arc::make_mut) {
+            // The wait is the user's choice, so it neither fails the run nor raises its priority.
+            (run.held_by, run.start_by_ms, run.released_ms) = (by.map(str::to_owned), None, Some(now));
+        }
+        entry
     }
 
     /// Stops one active run, or all. They fail once their tasks have ended.

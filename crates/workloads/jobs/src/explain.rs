@@ -69,6 +69,27 @@ impl Report<'_> {
         sentences.join(" ")
     }
 
+    /// What happens to the run's unreachable tasks, if it has any.
+    pub(crate) fn unreachable(&self, entry: &Entry, run: &Run) -> Option<Waiting> {
+        let (name, task, deadline) = self.tasks.last_unreachable(entry, run, self.now)?;
+        let then = if run.repeats_lost(name.index, self.now) { "runs again" } else { "counts as failed" };
+        let end = match deadline {
+            Ok(at_ms) => format!("In {} s it is given up, and {then}", at_ms.saturating_sub(self.now) / 1000),
+            Err(why) => format!("It is not given up, because {why}"),
+        };
+        Some(Waiting {
+            run: run.id.to_string(),
+            cause: "unreachable".into(),
+            message: format!("{name} is on {}, which is unreachable. It may still run. {end}", task.host),
+            would_help: Some(format!(
+                "the agent's return, `proffer job stop {}`, or `proffer agent gone {}`",
+                run.job,
+                task.agent.text(self.cell)
+            )),
+            ..Waiting::default()
+        })
+    }
+
     fn waiting(&self, entry: &Entry, run: &Run, want: Option<&Want>) -> Waiting {
         let tasks = Vec::from_iter(self.tasks.of(&run.job, &run.id).filter(|(_, task)| !task.has_ended()));
         let with = |state| tasks.iter().find(|(_, task)| task.status.state == state);
@@ -81,21 +102,14 @@ impl Report<'_> {
         let wanted = launchable(entry, run, self.tasks, self.now).len();
         let due = run.retries.values().map(|retry| retry.due_ms).filter(|due| *due > self.now).min();
         let cause = run.last_failure.as_ref().map(|last| last.cause()).unwrap_or_default();
-        if let Some((name, task)) = with(TaskState::Unreachable) {
-            let help = format!(
-                "the agent's return, `proffer job stop {}`, or `proffer agent gone {}`",
-                run.job,
-                task.agent.text(self.cell)
-            );
-            let mut message = format!("{name} is on {}, which is unreachable. It may still run", task.host);
-            if self.tasks.is_split_gang(run) || run.repeats_index(name.index, self.now) {
-                let left_ms = (task.status.wall_ms + crate::tasks::PATIENCE_MS).saturating_sub(self.now);
-                message += &format!(". In {} s it counts as failed, and retries apply", left_ms / 1000);
-            }
-            Waiting { would_help: Some(help), ..says("unreachable", message) }
+        if let Some(waiting) = self.unreachable(entry, run) {
+            waiting
         } else if run.is_ending() {
             let why = run.failure.as_deref().unwrap_or("a member of the gang has ended");
             says("stopping", format!("Its tasks are being killed: {why}"))
+        } else if let Some(by) = &run.held_by {
+            let would_help = Some(format!("`proffer job release {} {}`", run.job, run.id));
+            Waiting { would_help, ..says("held", format!("It is held by {by}, and starts no new task")) }
         } else if let Some(earlier) = replaced(entry, run) {
             says("earlier_run", format!("It replaces run {}, whose tasks are being killed", earlier.id))
         } else if let Some(want) = want {

@@ -45,7 +45,7 @@ fn times(free: Scalars, changes: &Changes, wanted: Scalars, most: u64, now: u64)
 }
 
 impl Report<'_> {
-    /// The runs that wait for room, by role and position. Roles are assumed to take turns.
+    /// The runs that wait for room, by role and position, with the held ones last. Roles are assumed to take turns.
     pub fn queue(&self) -> Vec<Queued> {
         let wants = wants(self.jobs, self.tasks, self.cluster, self.now);
         let (mut positions, mut rows) = (BTreeMap::new(), Vec::new());
@@ -77,8 +77,24 @@ impl Report<'_> {
             let start = self.reserve(want, &mut changes);
             row.expected_start_at = start.filter(|time| *time > self.now).map(rfc3339);
         }
-        rows.sort_by_key(|(want, _)| &want.definition.role);
-        rows.into_iter().map(|(_, row)| row).collect()
+        let mut rows = Vec::from_iter(rows.into_iter().map(|(_, row)| row));
+        for (entry, run) in self.jobs.all().flat_map(|entry| entry.active.iter().map(move |run| (entry, run)))
+        {
+            let Some(by) = run.held_by.as_ref().filter(|_| run.failure.is_none()) else { continue };
+            rows.push(Queued {
+                job: run.job.to_string(),
+                run: run.id.to_string(),
+                role: entry.role().to_string(),
+                position: *positions.entry(entry.role()).and_modify(|it| *it += 1).or_insert(1),
+                priority: entry.record.definition.policy().priority.into(),
+                waiting: crate::place::launchable(entry, run, self.tasks, self.now).len() as u32,
+                created_at: rfc3339(run.created_ms),
+                missing: vec![format!("held by {by}")],
+                expected_start_at: None,
+            });
+        }
+        rows.sort_by(|one, other| one.role.cmp(&other.role));
+        rows
     }
 
     /// When the running tasks will reach their time limits.

@@ -12,6 +12,7 @@ mod displace;
 mod edit;
 mod explain;
 mod forecast;
+mod guarantee;
 mod indexes;
 pub mod limits;
 pub mod metronome;
@@ -29,6 +30,7 @@ mod stored;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod unreachable;
 
 pub use advance::Room;
 pub use cron::Timetable;
@@ -36,6 +38,7 @@ pub use definition::{Concurrency, Definition, Job, Layout, Schedule};
 pub use displace::Displacer;
 pub use edit::Refusal;
 pub use explain::fit_warning;
+pub use guarantee::Guarantee;
 pub use jiff_1::tz::{TimeZoneDatabase as Zones, db as system_zones};
 pub use parse::{Parsed, parse_job, parse_schedule};
 pub use place::{Launch, Offer, kills, place};

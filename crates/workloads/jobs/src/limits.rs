@@ -32,3 +32,5 @@ pub const RUN_ENV_BYTES: usize = 16 << 10;
 pub const LAST_LINES: usize = 3;
 /// What is stored of each stream.
 pub const LAST_LINES_BYTES: usize = 2 << 10;
+/// Reboots and lost machines that an index or a gang survives without using a retry.
+pub(crate) const LOSSES: u32 = 10;

@@ -20,6 +20,8 @@ pub struct Policy {
     /// `None` if nothing is retried, not even a preempted task.
     pub(crate) retries: Option<u32>,
     pub(crate) deadline_ms: Option<u64>,
+    /// How long a task on an unreachable agent is waited for, if the job says so; `u64::MAX` for no limit.
+    pub(crate) give_up_ms: Option<u64>,
     pub(crate) delay_max_ms: u64,
     pub(crate) parallelism: u32,
     pub(crate) replaces: bool,
@@ -90,7 +92,10 @@ impl Job {
                 })?
                 .unwrap_or(0),
             // An eviction is the usual end of a revocable task.
-            retries: number(RETRIES, 0, 1_000_000)?.or(unlimited).or_else(|| is_revocable.then_some(0)),
+            retries: number(RETRIES, 0, 1_000_000)?
+                .or(unlimited)
+                .or_else(|| (is_revocable || restart.requeue).then_some(0)),
+            give_up_ms: restart.give_up_after.as_deref().map(give_up_ms).transpose()?,
             deadline_ms: restart.active_deadline_seconds.map(|seconds| u64::from(seconds) * 1_000),
             delay_max_ms: u64::from(self.run.max_launch_delay) * 1_000,
             parallelism: number(PARALLELISM, 1, limits::ARRAY)?.unwrap_or(u32::MAX).min(limits::OPEN_INDEXES),
@@ -98,4 +103,12 @@ impl Job {
             leader_decides: self.label(GANG_SUCCESS, "all or leader", is_leader)?.unwrap_or(false),
         })
     }
+}
+
+fn give_up_ms(text: &str) -> Result<u64, Invalid> {
+    let word = text.trim().to_lowercase();
+    (word == "never").then_some(u64::MAX).or_else(|| duration_ms(&word)).ok_or_else(|| {
+        let message = format!("got {}, expected a duration such as 10m, or never", quoted(text));
+        Invalid::rule("/run/restart/giveUpAfter", message)
+    })
 }

@@ -89,11 +89,11 @@ pub fn wants(jobs: &Jobs, tasks: &Tasks, cluster: &Cluster, now: u64) -> Vec<Wan
     let (mut wants, mut chooser) = (Vec::new(), Chooser::new(cluster, jobs, tasks, now));
     for entry in active {
         let mut service = None;
-        for run in &entry.active {
+        for run in entry.active.iter().filter(|run| run.held_by.is_none()) {
             let indexes = launchable(entry, run, tasks, now);
             let Some(definition) = run.definition.as_ref().filter(|_| !indexes.is_empty()) else { continue };
             let (held, served_ms) = *service.get_or_insert_with(|| service_of(entry, tasks, total));
-            let since_ms = run.created_ms.max(served_ms);
+            let since_ms = run.released_ms.unwrap_or(run.created_ms).max(served_ms);
             let age = if tasks.of(&run.job, &run.id).next().is_none() {
                 now.saturating_sub(since_ms) / AGING_MS
             } else {
@@ -108,11 +108,15 @@ pub fn wants(jobs: &Jobs, tasks: &Tasks, cluster: &Cluster, now: u64) -> Vec<Wan
                 created_ms: run.created_ms,
             };
             let mut groups: Vec<(_, Vec<u32>)> = Vec::new();
+            let broken = tasks.broken_agents(run, &definition.role, now);
             for index in indexes {
-                let (failed_on, is_full) = (run.retry(index).avoids(now), groups.len() >= WANTS_MAX);
+                let (failed_on, is_full) = (
+                    run.retry(index).avoids(now, |agent| broken.contains(&agent)),
+                    groups.len() >= WANTS_MAX,
+                );
                 match groups.iter_mut().find(|(other, _)| *other == failed_on) {
                     Some((_, own)) => own.push(index),
-                    None if is_full && failed_on[0].is_some() => {}
+                    None if is_full && failed_on.iter().any(Option::is_some) => {}
                     None => groups.push((failed_on, vec![index])),
                 }
             }

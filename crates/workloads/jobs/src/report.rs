@@ -90,6 +90,11 @@ impl Report<'_> {
             failure_count: record.failures.count,
             last_success_at: record.successes.last_ms.map(rfc3339),
             last_failure_at: record.failures.last_ms.map(rfc3339),
+            blocked: self
+                .tasks
+                .blocked_run(entry, self.now)
+                .and_then(|run| self.unreachable(entry, run))
+                .map(|it| format!("{}. It needs {}", it.message, it.would_help.unwrap_or_default())),
             misfit: entry
                 .active
                 .first()
@@ -158,6 +163,7 @@ impl Report<'_> {
             job: run.job.to_string(),
             status: self.status(run),
             stopping: run.ended_ms.is_none() && run.failure.is_some(),
+            held_by: run.held_by.clone().filter(|_| run.ended_ms.is_none()),
             message: run.failure.clone(),
             started_by: run.started_by.clone(),
             scheduled_at: run.scheduled_ms.map(rfc3339),
@@ -168,11 +174,7 @@ impl Report<'_> {
             kind: kind(run.layout),
             size: run.layout.size(),
             running: self.tasks.of(&run.job, &run.id).filter(|(_, task)| !task.has_ended()).count() as u32,
-            unreachable: self
-                .tasks
-                .of(&run.job, &run.id)
-                .filter(|(_, task)| task.status.state == proffer_types::TaskState::Unreachable)
-                .count() as u32,
+            unreachable: self.tasks.unreachable(run).count() as u32,
             succeeded: run.succeeded.count(),
             failed: run.failed.count(),
             failed_indexes: format!("{:.1000}", run.failed),

@@ -12,7 +12,9 @@ use crate::{Definition, Layout, Policy, Task, TaskName, limits};
 
 const FIRST_DELAY_MS: u64 = 1_000;
 /// How long a retry waits for another agent. The jobs on the others may never end.
-const AVOID_MS: u64 = 3_600_000;
+const AVOID_MS: u64 = 10_000;
+/// The same if the agent is probably broken.
+const AVOID_BROKEN_MS: u64 = 3_600_000;
 
 /// One execution of a job. Stored.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -47,6 +49,11 @@ pub struct Run {
     /// Whether a user has stopped it. It then does not wait for unreachable tasks.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_stopped: bool,
+    /// The account that has held it. It then gets no new task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) held_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) released_ms: Option<u64>,
     /// The indexes whose present attempts are being killed for a service.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) displaced: BTreeSet<u32>,
@@ -76,14 +83,17 @@ pub(crate) struct Retry {
     pub(crate) ended: u32,
     failures: u32,
     drops: u32,
+    #[serde(default)]
+    losses: u32,
     pub(crate) due_ms: u64,
     #[serde(default)]
     failed_on: FailedOn,
 }
 
 impl Retry {
-    pub(crate) fn avoids(&self, now: u64) -> FailedOn {
-        if now < self.due_ms + AVOID_MS { self.failed_on } else { FailedOn::default() }
+    pub(crate) fn avoids(&self, now: u64, is_broken: impl Fn(u64) -> bool) -> FailedOn {
+        let for_ms = |agent| if is_broken(agent) { AVOID_BROKEN_MS } else { AVOID_MS };
+        self.failed_on.map(|it| it.filter(|agent| now < self.due_ms + for_ms(*agent)))
     }
 }
 
@@ -96,6 +106,8 @@ pub(crate) enum Outcome {
     Dropped,
     /// The cluster took the task's resources away.
     Displaced,
+    /// Its machine rebooted or was lost. Only for jobs that survive that, so release 0.5 never reads it.
+    Lost,
 }
 
 impl Outcome {
@@ -200,8 +212,12 @@ impl Run {
             (outcome, attempt.message) =
                 (Outcome::Displaced, "its room was needed by a service of its role".into());
         }
-        // The peers of a preempted member often fail before it has saved its state and ended.
-        self.verdict.take_if(|verdict| (*verdict, outcome) == (Outcome::Failure, Outcome::Displaced));
+        if outcome == Outcome::Failure && task.is_lost() && self.survives_loss(name.index) {
+            outcome = Outcome::Lost;
+        }
+        // The peers of such a member often fail before its end is known.
+        self.verdict
+            .take_if(|it| *it == Outcome::Failure && matches!(outcome, Outcome::Displaced | Outcome::Lost));
         if outcome != Outcome::Success && self.verdict.is_none() {
             self.last_failure = Some(attempt.clone());
         }
@@ -230,6 +246,18 @@ impl Run {
             && self.allowed_retries(now).is_some_and(|most| self.retry(index).failures < most)
     }
 
+    /// Whether an index would run again if its machine were lost now.
+    pub(crate) fn repeats_lost(&self, index: u32, now: u64) -> bool {
+        let has_attempt = |most| self.retry(index).failures < most || self.survives_loss(index);
+        self.failure.is_none() && !self.is_restored && self.allowed_retries(now).is_some_and(has_attempt)
+    }
+
+    /// A task that takes down one machine after another must run out of retries.
+    fn survives_loss(&self, index: u32) -> bool {
+        self.definition.as_ref().is_some_and(|it| it.survives_machines())
+            && self.retry(index).losses < limits::LOSSES
+    }
+
     fn allowed_retries(&self, now: u64) -> Option<u32> {
         let policy = self.policy();
         policy.retries.filter(|_| policy.deadline_ms.is_none_or(|limit| now <= self.created_ms + limit))
@@ -247,6 +275,10 @@ impl Run {
                 FIRST_DELAY_MS
             }
             Outcome::Displaced if allowed.is_some() => 0,
+            Outcome::Lost if allowed.is_some() => {
+                retry.losses += 1;
+                0
+            }
             Outcome::Failure if allowed.is_some_and(|most| retry.failures < most) => {
                 retry.failures += 1;
                 retry.failed_on =

@@ -36,6 +36,9 @@ pub struct Job {
     /// Why its oldest active run would not fit even on an empty cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub misfit: Option<String>,
+    /// Why a run waits without a deadline for an unreachable agent, and what ends the wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<String>,
 }
 
 /// What a run consists of.
@@ -124,6 +127,9 @@ pub struct Run {
     pub status: Status,
     /// Whether its tasks are being killed. It fails when they have ended.
     pub stopping: bool,
+    /// The account that keeps it from starting tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_by: Option<String>,
     /// Why it failed or is stopping. It names the failed indexes.
     pub message: Option<String>,
     /// `schedule ID`, `dependencies`, or the account that started it.
@@ -210,7 +216,7 @@ pub struct Explanation {
 #[serde(default)]
 pub struct Waiting {
     pub run: String,
-    /// `running`, `starting`, `stopping`, `unreachable`, `earlier_run`, `backoff`, `quota`, `no_room` or `offers`.
+    /// `running`, `starting`, `stopping`, `unreachable`, `held`, `earlier_run`, `backoff`, `quota`, `guarantee`, `no_room` or `offers`.
     pub cause: String,
     pub message: String,
     /// What each agent lacks, the closest first.
@@ -248,6 +254,9 @@ pub struct Start {
     pub env: BTreeMap<String, String>,
     /// Leaves out the indexes that succeeded in the newest run, and takes that run's variables.
     pub failed: bool,
+    /// Starts no task until the run is released.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub hold: bool,
 }
 
 /// Where the output of an ended attempt is. The masters ask for it once they have forgotten the task.

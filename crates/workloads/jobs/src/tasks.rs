@@ -7,13 +7,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proffer_types::{AgentId, Quantities, Reason, Role, Source, Status, TaskState};
 
+use crate::Jobs;
 use crate::avoid::{Failures, Freed};
-use crate::{Jobs, Layout, Run};
-
-/// Added to a time limit before a task on an unreachable agent counts as ended, for the differences between clocks.
-const LIMIT_MARGIN_MS: u64 = 10_000;
-/// How long a gang or an array waits for an unreachable task. Often only its agent is down, and the task still works.
-pub(crate) const PATIENCE_MS: u64 = 300_000;
 
 /// A task id: `job:ID:RUN:INDEX:ATTEMPT`. No id of a service or package has a colon.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,6 +56,12 @@ impl Task {
 
     pub fn has_ended(&self) -> bool {
         self.status.state.is_terminal()
+    }
+
+    /// Whether it has ended because its machine rebooted or was lost.
+    pub(crate) fn is_lost(&self) -> bool {
+        use Reason::{AgentExpired, AgentGone, AgentLost, AgentUnreachable, HostRebooted};
+        matches!(self.status.reason, HostRebooted | AgentUnreachable | AgentLost | AgentExpired | AgentGone)
     }
 }
 
@@ -129,37 +130,6 @@ impl Tasks {
         }
     }
 
-    /// Ends the unreachable tasks that no run should wait for any longer. The masters keep their kills until the agent returns.
-    pub fn give_up(&mut self, jobs: &Jobs, now: u64) {
-        let unreachable = self.by_name.iter().filter(|(_, task)| task.status.state == TaskState::Unreachable);
-        let ended = Vec::from_iter(unreachable.filter_map(|(name, task)| {
-            let run = jobs.run_of(name).filter(|run| run.awaits(name));
-            let limit_ms = run.and_then(|run| run.definition.as_ref()?.time_limit_ms());
-            let is_overdue = now > task.status.wall_ms + PATIENCE_MS;
-            let why = if limit_ms.is_some_and(|it| {
-                now > it.saturating_add(task.started_ms.unwrap_or(task.status.wall_ms) + LIMIT_MARGIN_MS)
-            }) {
-                "the task's time limit has passed"
-            } else if (task.is_killed || is_overdue) && run.is_some_and(|run| self.is_split_gang(run)) {
-                "the gang has stopped without this member, which may still run"
-            } else if is_overdue && run.is_some_and(|run| run.repeats_index(name.index, now)) {
-                "the index is retried, although this attempt may still run"
-            } else {
-                (task.is_killed && run.is_none_or(|run| run.is_stopped))
-                    .then_some("the task may still run")?
-            };
-            Some((name.clone(), format!("{} is unreachable, and {why}", task.host)))
-        }));
-        ended.into_iter().for_each(|(name, message)| self.end(&name, TaskState::Failed, message, now));
-    }
-
-    /// A gang that is cut off as a whole may still be working, and must not run twice.
-    pub(crate) fn is_split_gang(&self, run: &Run) -> bool {
-        let unreachable =
-            self.of(&run.job, &run.id).filter(|(_, task)| task.status.state == TaskState::Unreachable);
-        matches!(run.layout, Layout::Gang(size) if unreachable.count() < size as usize)
-    }
-
     /// Drops the ended tasks whose result `stored` has, or does not need. Their statuses may then be acknowledged.
     pub fn settle(&mut self, stored: &Jobs) {
         let is_settled = |(name, task): &(&TaskName, &Arc<Task>)| {
@@ -169,7 +139,10 @@ impl Tasks {
             let Some((task, entry)) = self.by_name.remove(&name).zip(stored.get(&name.job)) else { continue };
             let Status { state, source, wall_ms, .. } = task.status;
             self.freed.record(task.agent, entry.record.definition.fit().unwrap_or_default().wanted, wall_ms);
-            if matches!(state, TaskState::Finished | TaskState::Failed) && source != Source::Master {
+            if matches!(state, TaskState::Finished | TaskState::Failed)
+                && source != Source::Master
+                && !task.is_lost()
+            {
                 self.failures.record(
                     entry.role(),
                     &name.job,

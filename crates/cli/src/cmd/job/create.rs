@@ -19,7 +19,7 @@ pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
         (labels::ARRAY, text(run.array)),
         (labels::PARALLELISM, text(args.parallelism)),
         (labels::GANG, text(args.gang)),
-        (labels::RETRIES, text(Some(run.retries).filter(|retries| *retries > 0))),
+        (labels::RETRIES, text(run.retries.filter(|retries| *retries > 0))),
         (labels::PRIORITY, args.priority.map(|it| it.to_string())),
         (labels::MAX_FAILURES, text(args.max_failures)),
         (labels::REVOCABLE, run.revocable.then(|| "true".into())),
@@ -46,10 +46,14 @@ pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
         let id = if number == 1 { "default".into() } else { format!("default-{number}") };
         json!({"id": id, "cron": cron, "timezone": args.timezone, "concurrencyPolicy": policy})
     });
+    let mut spec = run_of(&app);
+    if let Some(time) = &args.give_up_after {
+        spec["restart"]["giveUpAfter"] = time.as_str().into();
+    }
     Ok(without_empty(json!({
         "id": args.id,
         "labels": labels,
-        "run": run_of(&app),
+        "run": spec,
         "schedules": Value::from_iter(schedules),
         "dependencies": Value::from_iter(args.after.iter().map(|id| json!({"id": id}))),
     })))
@@ -151,6 +155,10 @@ mod tests {
         let labels = json!({"PROFFER_ARRAY": "10", "PROFFER_PARALLELISM": "3", "PROFFER_RETRIES": "1"});
         assert_eq!((&array["labels"], &array["dependencies"]), (&labels, &json!([{"id": "b"}, {"id": "c"}])));
         assert_eq!(job("a --array 1-10 -- true").unwrap()["labels"], json!({"PROFFER_ARRAY": "10"}));
+        assert_eq!(
+            job("a --give-up-after never -- true").unwrap()["run"]["restart"],
+            json!({"giveUpAfter": "never"})
+        );
         assert_eq!(job("a --gang 3 -- true").unwrap()["labels"], json!({"PROFFER_GANG": "3"}));
     }
 

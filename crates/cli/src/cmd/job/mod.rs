@@ -16,11 +16,14 @@ pub(super) use self::once::follow_run;
 use super::Cluster;
 use super::service::api::{self, request};
 use crate::args::Format;
-use crate::args::job::{JobVerb, job_id};
+use crate::args::job::{JobRuns, JobVerb, job_id};
 use crate::fail::{Code, Failure};
 use crate::nearest::nearest;
 use crate::render::text::clean;
 use crate::render::{Out, job as render, tell};
+
+/// The daemon decides, because the default depends on the cluster and on the age of the job.
+const REQUEUE: &str = "&requeue-by-default=true";
 
 pub(crate) async fn job(cluster: &Cluster, verb: JobVerb, out: &Out) -> Result<u8, Failure> {
     match verb {
@@ -29,7 +32,8 @@ pub(crate) async fn job(cluster: &Cluster, verb: JobVerb, out: &Out) -> Result<u
             save(cluster, &id, &definition, "", out).await?;
         }
         JobVerb::Create(args) => {
-            let query = if args.force { "" } else { "&create=true" };
+            let requeues = args.run.array.is_some() && args.run.retries.is_none();
+            let query = &format!("&create={}{}", !args.force, if requeues { REQUEUE } else { "" });
             let saved = save(cluster, &args.id, &create::definition(&args)?, query, out).await;
             saved.map_err(|failure| match failure.code {
                 Code::Conflict if !args.force => failure.next("add --force to replace it"),
@@ -48,10 +52,15 @@ pub(crate) async fn job(cluster: &Cluster, verb: JobVerb, out: &Out) -> Result<u
             let detail: JobDetail = call(cluster, "GET", &id.job, "").await?;
             if definition { out.document(&detail.definition)? } else { render::show_job(out, &detail)? }
         }
-        JobVerb::Run { id, env, failed, wait, timeout } => {
-            let run = start(cluster, &id.job, Start { env: env.into_iter().collect(), failed }).await?;
+        JobVerb::Run { id, env, failed, hold, wait, timeout } => {
+            let run = start(cluster, &id.job, Start { env: env.into_iter().collect(), failed, hold }).await?;
             if !wait || out.format() == Format::Table {
-                report(out, &run, &[&run], &format!("run {} of {} started", clean(&run.id), id.job))?;
+                let text = if hold {
+                    render::held(&run)
+                } else {
+                    format!("run {} of {} started", clean(&run.id), id.job)
+                };
+                report(out, &run, &[&run], &text)?;
             }
             if wait {
                 wait::wait(cluster, run, timeout, out).await?;
@@ -65,6 +74,8 @@ pub(crate) async fn job(cluster: &Cluster, verb: JobVerb, out: &Out) -> Result<u
             let all: Runs = call(cluster, "POST", &id.job, "/stop").await?;
             report(out, &all, &Vec::from_iter(&all.runs), &render::stopped(&id.job, &all.runs))?;
         }
+        JobVerb::Hold(runs) => hold(cluster, runs, "hold", out).await?,
+        JobVerb::Release(runs) => hold(cluster, runs, "release", out).await?,
         JobVerb::Runs(id) => render::list_runs(out, &call(cluster, "GET", &id.job, "/runs").await?)?,
         JobVerb::Logs(args) => logs::logs(cluster, args).await?,
         JobVerb::Explain(id) => {
@@ -168,7 +179,13 @@ async fn save(
         return out.text(&format!("{id}\n"));
     }
     let done = if saved.created { "created" } else { "updated" };
-    out.said(&saved, &format!("{id} {done}\n{}", render::next_runs(&saved.job)))
+    let note = match query.contains(REQUEUE) && saved.job.definition["run"]["restart"]["requeue"] == true {
+        true => {
+            "an index runs again if it is preempted, drained or lost with its machine; `--retries 0` runs each at most once\n"
+        }
+        false => "",
+    };
+    out.said(&saved, &format!("{id} {done}\n{note}{}", render::next_runs(&saved.job)))
 }
 
 /// Never repeats the request, because that could start a second run.
@@ -186,6 +203,21 @@ async fn start(cluster: &Cluster, id: &str, start: Start) -> Result<Run, Failure
             .next(format!("before you retry, check with `proffer job runs {id}` whether a run has started")),
         _ => failure,
     })
+}
+
+/// Holds or releases runs.
+async fn hold(cluster: &Cluster, JobRuns { id, run }: JobRuns, verb: &str, out: &Out) -> Result<(), Failure> {
+    if let Some(run) = run {
+        let run: Run = call(cluster, "POST", &id.job, &format!("/runs/{run}/{verb}")).await?;
+        return report(out, &run, &[&run], &render::held(&run));
+    }
+    let all: Runs = call(cluster, "POST", &id.job, &format!("/{verb}")).await?;
+    if all.runs.is_empty() {
+        let other = if verb == "hold" { "pause" } else { "resume" };
+        return Err(Failure::new(Code::Conflict, format!("{} has no active run", id.job))
+            .next(format!("for its schedules and dependencies, use `proffer job {other} {}`", id.job)));
+    }
+    report(out, &all, &Vec::from_iter(&all.runs), &String::from_iter(all.runs.iter().map(render::held)))
 }
 
 async fn remove(cluster: &Cluster, id: &str, stop: bool) -> Result<Job, Failure> {

@@ -137,7 +137,9 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         ..request.framework(&name, &spec, args.detach)
     };
     let role = info.roles.first().cloned().unwrap_or_default();
-    let plan = Plan::new(&name, args.array, has_tag(&spec)).with_retries(args.retries).with_volumes_of(&spec);
+    let plan = Plan::new(&name, args.array, has_tag(&spec))
+        .with_retries(args.retries.unwrap_or(0))
+        .with_volumes_of(&spec);
     let mut placement = Placement::new(&request, &spec);
     // Accounts of frameworks see no agents, and learn of a refusal from the task's status.
     if !spec.host_access.consents(&role).is_empty()

@@ -91,7 +91,7 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         (run.name.is_some(), "--name", "the service's id is the first argument"),
         (run.array.is_some(), "--array", "use --instances"),
         (run.detach, "--detach", "a service always runs in the background"),
-        (run.retries > 0, "--retries", "a service is always restarted"),
+        (run.retries > Some(0), "--retries", "a service is always restarted"),
         (run.revocable, "--revocable", "services run only on regular resources"),
         (
             !persistent.is_empty(),

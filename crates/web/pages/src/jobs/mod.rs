@@ -30,6 +30,7 @@ pub fn run_url(job: &str, run: &str) -> String {
 /// The status by which a job is listed, counted and filtered.
 pub fn job_status(job: &Job) -> &'static str {
     match job {
+        Job { blocked: Some(_), .. } => JobState::Blocked.name(),
         Job { paused: true, .. } => JobState::Paused.name(),
         Job { overdue: true, .. } => JobState::Overdue.name(),
         Job { active_runs: 1.., .. } => JobState::Active.name(),
@@ -47,6 +48,7 @@ fn run_state(run: &Run) -> State {
         Status::Success => JobState::Succeeded.name(),
         Status::Failed => JobState::Failed.name(),
         _ if run.stopping => JobState::Stopping.name(),
+        _ if run.held_by.is_some() => JobState::Held.name(),
         Status::Initial => JobState::Waiting.name(),
         Status::Starting => JobState::Starting.name(),
         Status::Active => JobState::Active.name(),

@@ -14,26 +14,29 @@ const TICK: &str = "tick";
 
 struct History {
     world: World,
-    random: u64,
+    dice: Dice,
     /// The latest time that the clock has shown.
     latest: u64,
     /// For each scheduled time of [`TICK`], the ids of its runs and omissions.
     decided: BTreeMap<u64, BTreeSet<String>>,
 }
 
-impl History {
-    fn below(&mut self, bound: u64) -> u64 {
-        self.random =
-            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) % bound
+pub(super) struct Dice(pub(super) u64);
+
+impl Dice {
+    pub(super) fn below(&mut self, bound: u64) -> u64 {
+        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.0 >> 33) % bound
     }
 
-    fn pick<T: Clone>(&mut self, items: &[T]) -> T {
+    pub(super) fn pick<T: Clone>(&mut self, items: &[T]) -> T {
         items[self.below(items.len() as u64) as usize].clone()
     }
+}
 
+impl History {
     fn define(&mut self, id: &str) {
-        let mut labels = self.pick(&[
+        let mut labels = self.dice.pick(&[
             json!({}),
             json!({"PROFFER_REPLACE": "true"}),
             json!({"PROFFER_ARRAY": "6", "PROFFER_PARALLELISM": "2"}),
@@ -41,14 +44,15 @@ impl History {
             json!({"PROFFER_ARRAY": "6", "PROFFER_MAX_FAILURES": "1", "PROFFER_PRIORITY": "5"}),
             json!({"PROFFER_GANG": "2", "PROFFER_GANG_SUCCESS": "leader"}),
         ]);
-        if self.below(3) > 0 {
-            labels["PROFFER_RETRIES"] = self.below(3).to_string().into();
+        if self.dice.below(3) > 0 {
+            labels["PROFFER_RETRIES"] = self.dice.below(3).to_string().into();
         }
-        let (policy, command) = (self.pick(&["ALLOW", "FORBID"]), self.pick(&["0", "3", "3 1", "20", "80"]));
-        let (key, value) = match if id == TICK { 0 } else { self.below(4) } {
+        let (policy, command) =
+            (self.dice.pick(&["ALLOW", "FORBID"]), self.dice.pick(&["0", "3", "3 1", "20", "80"]));
+        let (key, value) = match if id == TICK { 0 } else { self.dice.below(4) } {
             0 => ("schedules", every("* * * * *", policy)),
             1 => ("schedules", every("*/3 * * * *", policy)),
-            2 => ("dependencies", json!([{"id": self.pick(&[TICK, "a", "b"])}])),
+            2 => ("dependencies", json!([{"id": self.dice.pick(&[TICK, "a", "b"])}])),
             _ => ("dependencies", json!([])),
         };
         let result = self.world.define(&job(id, command, &json!({"labels": labels, key: value})));
@@ -56,7 +60,7 @@ impl History {
     }
 
     fn command(&mut self) {
-        let (id, choice) = (self.pick(&[TICK, "a", "b"]), self.below(7));
+        let (id, choice) = (self.dice.pick(&[TICK, "a", "b"]), self.dice.below(9));
         let (jobs, now) = (self.world.jobs.clone(), self.world.now);
         // A removed job takes its cursors along, so a new one of that name would repeat times of a clock set back.
         if jobs.get(id).is_none() && now < self.latest {
@@ -66,6 +70,7 @@ impl History {
         match choice {
             1 | 2 => self.world.start(id),
             3 => self.world.write(id, Some(entry.stop(None, "test"))),
+            7 | 8 => self.world.write(id, Some(entry.hold(None, (choice == 7).then_some("test"), now))),
             _ if id == TICK => {}
             4 if entry.record.version.is_multiple_of(2) => {
                 let suspended = jobs.suspend(&jobs.suspend(entry, now), now);
@@ -82,18 +87,18 @@ impl History {
 
     fn fault(&mut self) {
         let alive = self.world.alive();
-        let victim = (!alive.is_empty()).then(|| self.pick(&alive));
-        match (self.below(8), victim) {
+        let victim = (!alive.is_empty()).then(|| self.dice.pick(&alive));
+        match (self.dice.below(8), victim) {
             (0, _) => {
-                (0..self.below(1_500)).for_each(|_| self.world.tick());
+                (0..self.dice.below(1_500)).for_each(|_| self.world.tick());
                 self.world.fail_over();
             }
-            (1, _) if self.world.now == self.latest => self.world.now -= self.below(200_000),
+            (1, _) if self.world.now == self.latest => self.world.now -= self.dice.below(200_000),
             (2, Some(name)) => _ = self.world.end(&name, TaskState::Failed),
             (3, Some(name)) => _ = self.world.end(&name, TaskState::Dropped),
             (4, Some(name)) => self.world.end(&name, TaskState::Killed).set_preempted(&Role::star()),
             (5, Some(name)) => _ = self.world.end(&name, TaskState::Unreachable),
-            _ => self.world.crash_after = Some(1 + self.below(6)),
+            _ => self.world.crash_after = Some(1 + self.dice.below(6)),
         }
     }
 
@@ -136,12 +141,12 @@ impl History {
 }
 
 fn run(seed: u64) -> u64 {
-    let world = World::new(4);
+    let world = World { has_0_6_defaults: !seed.is_multiple_of(4), ..World::new(4) };
     let began = world.now;
-    let mut history = History { world, random: seed, latest: began, decided: BTreeMap::new() };
+    let mut history = History { world, dice: Dice(seed), latest: began, decided: BTreeMap::new() };
     history.define(TICK);
     for _ in 0..600 {
-        match history.below(20) {
+        match history.dice.below(20) {
             0 => history.command(),
             1 => history.fault(),
             _ => {}
@@ -157,7 +162,7 @@ fn run(seed: u64) -> u64 {
         let stored =
             Vec::from_iter(world.store[entry.id()].iter().map(|(name, it)| (name.clone(), Some(it.clone()))));
         assert_eq!(BTreeMap::from_iter(writes(None, Some(entry))), BTreeMap::from_iter(stored));
-        world.write(entry.id(), world.jobs.pause(entry, world.now).ok());
+        world.write(entry.id(), world.jobs.pause(&entry.hold(None, None, world.now), world.now).ok());
     }
     for _ in 0..20_000 {
         if world.jobs.all().all(|entry| entry.active.is_empty()) && world.processes.is_empty() {
@@ -168,12 +173,17 @@ fn run(seed: u64) -> u64 {
     panic!("runs never end: {:?}", Vec::from_iter(world.jobs.all().flat_map(|entry| &entry.active)));
 }
 
-#[test]
+/// The sum of the histories' results.
 #[expect(clippy::disallowed_methods, reason = "the seeds of a test")]
-fn each_time_has_one_record_and_no_attempt_starts_twice() {
+pub(super) fn for_each_seed(run: fn(u64) -> u64) -> u64 {
     let seeds = std::env::var("PROFFER_JOB_SEEDS").unwrap_or_else(|_| "0..40".into());
     let (first, end) = seeds.split_once("..").unwrap();
     let one =
         |seed| std::panic::catch_unwind(|| run(seed)).unwrap_or_else(|_| panic!("seed {seed} has failed"));
-    assert!((first.parse().unwrap()..end.parse().unwrap()).map(one).sum::<u64>() > 0);
+    (first.parse().unwrap()..end.parse().unwrap()).map(one).sum()
+}
+
+#[test]
+fn each_time_has_one_record_and_no_attempt_starts_twice() {
+    assert!(for_each_seed(run) > 0);
 }

@@ -3,6 +3,7 @@
 mod histories;
 mod input;
 mod outcomes;
+mod progress;
 mod queue;
 mod runs;
 mod times;
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_cluster::testing::{Masters, agent, unreserved};
-use proffer_cluster::{Cluster, Pools, port_ranges, quantities};
+use proffer_cluster::{AgentId, Cluster, Pools, port_ranges, quantities};
 use proffer_types::{CellTag, Reason, Role, Source, Status, TaskState};
 use serde_json::{Value, json};
 
@@ -30,7 +31,7 @@ fn job(id: &str, command: &str, more: &Value) -> Value {
     let mut job = json!({"id": id, "run": {"cmd": command, "mem": 32}});
     for (key, value) in more.as_object().into_iter().flatten() {
         match key.as_str() {
-            "restart" => job["run"][key] = value.clone(),
+            "restart" | "volumes" => job["run"][key] = value.clone(),
             _ => job[key] = value.clone(),
         }
     }
@@ -71,6 +72,8 @@ struct World {
     /// The agent on which every task fails at once.
     broken: Option<u64>,
     crashes: u64,
+    has_0_6_defaults: bool,
+    guaranteed_cpus: u64,
 }
 
 impl World {
@@ -91,6 +94,8 @@ impl World {
             crash_after: None,
             broken: None,
             crashes: 0,
+            has_0_6_defaults: true,
+            guaranteed_cpus: agents,
         }
     }
 
@@ -113,7 +118,8 @@ impl World {
 
     fn define(&mut self, job: &Value) -> Result<(), Refusal> {
         let parsed = parse_job(job, None, &self.jobs.zones)?;
-        let definition = Definition::new(parsed.job, Role::new("jobs").unwrap());
+        let mut definition = Definition::new(parsed.job, Role::new("jobs").unwrap());
+        definition.has_0_6_defaults = self.has_0_6_defaults;
         let entry = self.jobs.define(definition, Some(parsed.schedules), self.now)?;
         self.write(job["id"].as_str().unwrap(), Some(entry));
         Ok(())
@@ -149,6 +155,22 @@ impl World {
         let status = &mut self.processes.get_mut(name).unwrap().task.status;
         *status = Status { wall_ms: self.now, ..Status::new(state, Reason::None, Source::Agent) };
         status
+    }
+
+    /// Cuts a machine's power, or boots it again.
+    fn power(&mut self, number: u64, is_on: bool) {
+        self.masters.agent(AgentId(number)).unreachable = !is_on;
+        for name in self.alive() {
+            let process = self.processes.get_mut(&name).unwrap();
+            if process.task.agent.0 != number {
+                continue;
+            }
+            process.seconds_left = u64::MAX;
+            match is_on {
+                true => self.end(&name, TaskState::Failed).reason = Reason::HostRebooted,
+                false => _ = self.end(&name, TaskState::Unreachable),
+            }
+        }
     }
 
     fn alive(&self) -> Vec<TaskName> {
@@ -205,7 +227,11 @@ impl World {
         }
         let kills = kills(&self.jobs, &self.tasks);
         for name in &kills {
-            self.end(name, TaskState::Killed);
+            let cluster = self.cluster();
+            match &mut self.processes.get_mut(name).unwrap().task {
+                task if cluster.agent(task.agent).is_some_and(|it| it.unreachable) => task.is_killed = true,
+                _ => _ = self.end(name, TaskState::Killed),
+            }
             self.called()?;
             self.tasks.killed(name);
         }
@@ -215,7 +241,7 @@ impl World {
     fn launch(&mut self) -> Option<bool> {
         let (cluster, wants) = (self.cluster(), wants(&self.jobs, &self.tasks, &self.cluster(), self.now));
         let role = Role::new("jobs").unwrap();
-        let offers = cluster.agents().map(|it| Offer {
+        let offers = cluster.agents().filter(|it| !it.unreachable).map(|it| Offer {
             agent: it.id,
             role: role.clone(),
             free: it.free.clone(),
@@ -231,6 +257,7 @@ impl World {
             for launch in accept {
                 let (name, agent) = (launch.name.clone(), offers[launch.offer].agent);
                 assert!(self.started.iter().all(|it| it.name != name), "{name} starts twice");
+                assert!(self.jobs.run_of(&name).unwrap().held_by.is_none(), "{name} is held");
                 let process = Process {
                     task: Task::staged(agent, cluster.host(agent).into()),
                     resources: launch.resources.clone(),

@@ -140,3 +140,33 @@ fn a_preempted_gang_is_stated_before_others_may_take_its_agents() {
     world.run_for(1);
     assert_eq!(world.order(), "gg");
 }
+
+#[test]
+fn a_held_run_starts_no_task_and_outlasts_its_starting_deadline() {
+    let mut world = World::new(1);
+    world.submit("a", "100", "ARRAY=2");
+    world
+        .define(&super::job("b", "1", &serde_json::json!({"schedules": super::every("1 * * * *", "ALLOW")})))
+        .unwrap();
+    world.run_for(70);
+    for (by, order, queued) in [(Some("ann"), "a", 2), (None, "aab", 0)] {
+        for id in ["a", "b"] {
+            world.write(id, Some(world.jobs.get(id).unwrap().hold(None, by, world.now)));
+        }
+        world.fail_over();
+        world.run_for(1_000);
+        let rows = world.report("a", |report, _| report.queue());
+        assert_eq!(
+            (&*world.order(), rows.iter().filter(|it| it.missing == ["held by ann"]).count()),
+            (order, queued)
+        );
+    }
+}
+
+#[test]
+fn retries_of_long_tasks_stay_away_from_a_broken_agent() {
+    let mut world = World { broken: Some(1), ..World::new(3) };
+    world.submit("a", "200", "ARRAY=10 RETRIES=1");
+    world.run_for(1_100);
+    assert_eq!(world.runs("a").runs[0].status, Status::Success);
+}

@@ -23,6 +23,8 @@ pub struct Actions {
     pub steps: Vec<Step>,
     /// The pods that wait for room in that role.
     pub lacking: Vec<proffer_types::demand::Shape>,
+    /// The pods that have run before, and need a new agent.
+    pub lost: u32,
     /// Tasks to kill.
     pub kill: Vec<TaskName>,
     /// Commands to start in tasks.
@@ -120,7 +122,9 @@ impl Survey<'_> {
         let mut placer = Placer::new(self);
         let (turn, placements) =
             if installed { (self.turn(), placer.place_all()) } else { Default::default() };
-        let actions = Actions { lacking: placer.lacking, ..Actions::default() };
+        let lost =
+            self.installation.present().filter(|(_, pod)| pod.started && pod.place.is_none()).count() as u32;
+        let actions = Actions { lacking: placer.lacking, lost, ..Actions::default() };
         let mut actor = Actor { survey: self, actions, turn, placements };
         for (id, pod) in self.installation.present() {
             let note = if installed { actor.pod(id, pod) } else { actor.uninstall(id) };
