@@ -278,15 +278,6 @@ impl Actual {
         }
     }
 
-    /// Notes that a task has ended because of its machine. That ends a series of failures, which could roll an upgrade back.
-    pub fn excuse(&mut self, name: &TaskName) {
-        if let Some(crash) =
-            self.crashes.get_mut(&(name.package.clone(), name.pod.clone())).filter(|it| it.task == *name)
-        {
-            (crash.failures.count, crash.failures.retry_ms) = (0, 0);
-        }
-    }
-
     /// Notes that the masters have accepted the order to kill a task.
     pub fn killed(&mut self, name: &TaskName) {
         self.tasks.entry(name.clone()).and_modify(|task| task.kill_sent = true);

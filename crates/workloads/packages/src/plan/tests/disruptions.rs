@@ -183,8 +183,7 @@ fn reboots_are_no_crash_loop() {
     let mut cluster = ring(1, 1, "");
     for _ in 0..4 {
         let name = cluster.task("db-0").0.clone();
-        cluster.set(&name, ended("host rebooted"));
-        cluster.actual.excuse(&name);
+        cluster.interrupt(&name);
         assert_eq!(cluster.pod("db-0").failures, 0);
         cluster.run();
     }
