@@ -168,8 +168,15 @@ async fn missing_secrets(call: &Call, names: BTreeSet<String>) -> Result<BTreeSe
         let changed = match call.services.handle.certificates(request.clone()).await {
             Ok(response) if !response.changed.is_empty() => response.changed,
             Err(why) if why.refused().is_none() => return Err(Fault::new(503, why)),
-            // Older masters, and those that know this daemon by another account, do not tell.
-            _ => break,
+            // An insecure cluster has no account for this daemon, but lists its secrets for anyone.
+            _ => {
+                if let Ok(all) = proffer_client::access::get(&call.services.jobs.admin).await {
+                    let stored =
+                        BTreeSet::from_iter(all.secrets.iter().map(|it| format!("{}/{}", it.role, it.name)));
+                    missing.extend(request.known.into_keys().filter(|name| !stored.contains(name)));
+                }
+                break;
+            }
         };
         request.known.retain(|name, _| !changed.contains_key(name));
         missing.extend(changed.into_iter().filter(|(_, it)| it.fingerprint.is_empty()).map(|(name, _)| name));
