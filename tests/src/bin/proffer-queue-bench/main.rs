@@ -1,5 +1,5 @@
 //! Plays a trace of jobs in virtual time, on proffer's allocator and job policy and on a model of EASY backfill.
-//! See `cargo xtask bench queue --help`.
+//! A second trace has no time limits, three teams with guarantees, and machines that fail. See `cargo xtask bench queue --help`.
 #![allow(clippy::print_stdout, reason = "results are printed")]
 
 mod easy;
@@ -85,9 +85,24 @@ fn main() {
     let args = Args::parse();
     let jobs = trace(&args);
     let model = report("easy", &args, &jobs, &easy::play(&jobs, args.agents));
-    let own = report("proffer", &args, &jobs, &real::play(&jobs, args.agents));
+    let own = report("proffer", &args, &jobs, &real::play(&jobs, args.agents, None).starts);
     println!(
         "{}",
         json!({"bench": "queue", "seed": args.seed, "utilization_ratio": own.0 / model.0, "largest_p99_wait_ratio": own.1 / model.1})
     );
+    for (defaults, has_0_6_defaults) in [("0.5", false), ("0.6", true)] {
+        let played = real::play(&jobs, args.agents, Some(real::Faults { seed: args.seed, has_0_6_defaults }));
+        let capacity_ms = (jobs[jobs.len() - 1].arrival * 1_000 * args.agents * AGENT_CPUS) as f64;
+        let waits = Vec::from_iter(jobs.iter().zip(&played.starts).map(|(job, start)| start - job.arrival));
+        println!(
+            "{}",
+            json!({
+                "bench": "queue", "trace": "faults", "defaults": defaults, "seed": args.seed, "jobs": args.jobs,
+                "machine_faults": played.faults, "stalled_runs": played.stalled, "failed_runs": played.failed,
+                "utilization": played.busy_cpu_ms as f64 / capacity_ms,
+                "mean_wait_s": waits.iter().sum::<u64>() / waits.len() as u64, "max_wait_s": waits.iter().max(),
+            })
+        );
+        assert!(played.stalled == 0 || !has_0_6_defaults, "runs have stalled");
+    }
 }
