@@ -82,7 +82,12 @@ impl Search {
     }
 }
 
-impl Assessment<'_> {
+impl<'a> Assessment<'a> {
+    /// Without the instances of dead machines, which have been replaced and stay listed for days.
+    fn present(&self) -> impl Iterator<Item = &Member<'a>> {
+        self.members.iter().filter(|it| !(it.is_unreachable() && (it.lost || it.ending)))
+    }
+
     /// Whether one more instance may run for a while, and nothing else is happening to the service.
     fn may_move(&self) -> bool {
         let Some(spec) = self.target.map(|it| &it.spec).filter(|it| it.instances() > 1) else { return false };
@@ -94,23 +99,23 @@ impl Assessment<'_> {
             && spec.shared_directories().next().is_none()
             && spec.settings().restarts != Some(0)
             && Bounds::new(self.size(), spec.upgrade_strategy()).ceiling > self.size()
-            && self.members.iter().all(is_calm)
+            && self.present().all(is_calm)
     }
 
     /// Whether a move could begin, and some instances share an agent.
     fn is_crowded(&self) -> bool {
         let mut agents = BTreeSet::new();
         self.moving.is_none_or(|it| it.old.is_none())
-            && self.members.len() == self.size() as usize
+            && self.present().count() == self.size() as usize
             && self.succeeded == 0
             && self.is_at_target()
             && self.may_move()
-            && !self.members.iter().all(|it| agents.insert(it.instance.agent))
+            && !self.present().all(|it| agents.insert(it.instance.agent))
     }
 
     /// The instance that would replace `old`.
     fn successor(&self, target: &Arc<Service>, old: Option<u128>) -> Want {
-        let staying = self.members.iter().map(|it| it.instance).filter(|it| Some(it.id.uuid) != old);
+        let staying = self.present().map(|it| it.instance).filter(|it| Some(it.id.uuid) != old);
         Want { placed: staying.map(|it| it.agent).collect(), is_optional: true, ..Want::new(target, 1) }
     }
 
@@ -119,7 +124,7 @@ impl Assessment<'_> {
         let (actual, now) = (self.actual, self.now);
         let spread = Spread::new(&self.successor(target, None), &actual.cluster);
         let mut oldest: BTreeMap<AgentId, (u64, u128)> = BTreeMap::new();
-        for it in self.members.iter().map(|it| it.instance) {
+        for it in self.present().map(|it| it.instance) {
             if only.is_none_or(|only| only.old == Some(it.id.uuid)) {
                 let own = (it.born_ms(), it.id.uuid);
                 oldest.entry(it.agent).and_modify(|known| *known = own.min(*known)).or_insert(own);
@@ -174,17 +179,17 @@ impl Assessment<'_> {
             && !has_crashed
             && at_ms <= now
             && self.may_move()
-            && self.members.iter().any(|it| it.instance.id.uuid == old);
+            && self.present().any(|it| it.instance.id.uuid == old);
         let arrived =
-            self.members.iter().filter(|it| it.instance.agent == to).map(|it| it.instance.changed_ms()).max();
-        if is_valid && self.members.len() == size {
+            self.present().filter(|it| it.instance.agent == to).map(|it| it.instance.changed_ms()).max();
+        if is_valid && self.present().count() == size {
             if !self.is_due(at_ms + LAUNCH_MS) && self.best_move(target, Some(running)).is_some() {
                 self.wants.push(Want { only: Some([to].into()), ..self.successor(target, Some(old)) });
                 return true;
             }
-        } else if let Some(since_ms) = arrived.filter(|_| is_valid && self.members.len() == size + 1) {
+        } else if let Some(since_ms) = arrived.filter(|_| is_valid && self.present().count() == size + 1) {
             let proof_ms = PROOF_MS.max(target.spec.policy().min_healthy_ms);
-            if self.members.iter().all(Member::is_good) && self.is_due(since_ms + proof_ms) {
+            if self.present().all(Member::is_good) && self.is_due(since_ms + proof_ms) {
                 self.victims.push(old);
                 self.moving = None;
                 return true;
@@ -207,7 +212,7 @@ impl Assessment<'_> {
             Some(running) if self.is_moving() => running,
             _ => self.is_crowded().then(|| self.best_move(target, None))??,
         };
-        let from = self.members.iter().find(|it| Some(it.instance.id.uuid) == next.old)?.instance.agent;
+        let from = self.present().find(|it| Some(it.instance.id.uuid) == next.old)?.instance.agent;
         let (count, from, to) =
             (self.count(|it| it.instance.agent == from), cluster.host(from), cluster.host(next.to));
         let at = time_of_day(next.at_ms);

@@ -223,3 +223,16 @@ fn a_second_drain_waits_for_the_replica_that_the_first_has_stopped() {
     cluster.settle();
     assert_eq!(cluster.spread(), [1, 0]);
 }
+
+#[test]
+fn the_instances_of_a_dead_machine_do_not_keep_the_others_from_spreading() {
+    let mut cluster = Cluster::with(vec![without_zone(0), without_zone(1)], 1);
+    cluster.desired.defaults = Defaults::V0_6;
+    cluster.deploy(app("/a", "v1", 4, json!({})));
+    cluster.set_unreachable(0, true);
+    cluster.wait(MINUTE);
+    cluster.masters.join(without_zone(2));
+    cluster.cycle();
+    cluster.wait(15 * MINUTE);
+    assert_eq!(cluster.spread()[1..], [2, 2]);
+}
