@@ -31,7 +31,9 @@ fn nothing_starts_afresh_because_a_disk_is_missing() {
     m1.good("mount -t tmpfs tmpfs /var/lib/proffer");
     for change in ["true", r"cd /etc/proffer; rm *.used; sed -i '1s/` [0-9.]* /`. /' *.toml"] {
         m1.good(change);
-        for (line, code) in [(MASTER, 1), (AGENT, 1), ("proffer init", 6), (agents.as_str(), 6)] {
+        for (line, code) in
+            [(MASTER, 1), (AGENT, 1), ("proffer init", 6), ("proffer reset --yes", 6), (agents.as_str(), 6)]
+        {
             refuses(m1, line, code, "mount its disk");
         }
         assert_eq!(m1.good("ls /var/lib/proffer"), "");

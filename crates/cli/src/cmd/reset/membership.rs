@@ -8,6 +8,7 @@ use proffer_client::node::NodeKeys;
 use proffer_client::rows::MasterRow;
 use proffer_client::{AdminClient, admin};
 use proffer_identity::keyring::Keyring;
+use proffer_support::used_dirs::StateDir;
 use proffer_types::states::{MasterRole, Standing};
 
 use super::{LocalAgent, LocalMaster};
@@ -38,10 +39,29 @@ pub(super) async fn check(
     if let Some(master) = master {
         check_master(places, master, named).await.map_err(|failure| hint(Daemon::Agent, failure))?;
     }
+    check_mounted(places, master, agent)?;
     if let Some(agent) = agent {
         check_agent(agent, named).await.map_err(|failure| hint(Daemon::Master, failure))?;
     }
     Ok(())
+}
+
+/// A reset without the disk would erase nothing, and only keep the daemon from starting once it is back.
+fn check_mounted(
+    places: &Places,
+    master: Option<&LocalMaster>,
+    agent: Option<&LocalAgent>,
+) -> Result<(), Failure> {
+    let (of_master, of_agent) = (Daemon::Master.settings(places), Daemon::Agent.settings(places));
+    // With its keys, the cluster has been asked.
+    let master = master.filter(|it| !matches!(Keyring::open(&it.keys_dir), Ok(Some(_))));
+    let master =
+        master.and_then(|it| Some(StateDir::of_master(&of_master, &it.data_dir, it.settings.as_ref()?.id)));
+    let mut dirs = master.into_iter().chain(agent.map(|it| StateDir::of_agent(&of_agent, &it.work_dir)));
+    dirs.try_for_each(|dir| dir.check([])).map_err(|missing| {
+        Failure::new(Code::Conflict, missing.cause)
+            .next("mount its disk, or pass --force if its data is lost")
+    })
 }
 
 async fn check_master(places: &Places, master: &LocalMaster, named: &[String]) -> Result<(), Failure> {
