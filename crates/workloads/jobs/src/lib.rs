@@ -49,3 +49,4 @@ pub use run::Run;
 pub use state::{Entry, Jobs, Record, Scheduled};
 pub use stored::writes;
 pub use tasks::{Task, TaskName, Tasks};
+pub use unreachable::GIVE_UP_MS;

@@ -8,8 +8,8 @@ use crate::{Concurrency, Entry, Jobs, Layout, Run, Task, TaskName, Tasks};
 
 /// Added to a time limit before the task counts as ended, for the differences between clocks.
 const LIMIT_MARGIN_MS: u64 = 10_000;
-/// The default. Often only the agent is down, and the task still works.
-const GIVE_UP_MS: u64 = 300_000;
+/// The default wait for an unreachable task. Often only the agent is down, and the task still works.
+pub const GIVE_UP_MS: u64 = 300_000;
 
 /// When a task is given up, or why it never is.
 pub(crate) type Deadline = Result<u64, &'static str>;

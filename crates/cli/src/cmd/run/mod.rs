@@ -5,9 +5,10 @@ mod launched;
 pub(crate) mod output;
 mod signals;
 pub(super) mod spec;
+mod unreachable;
 mod wait;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -108,6 +109,8 @@ struct Run<'a> {
     lost_since: Option<Instant>,
     lost_told: bool,
     drop_told: bool,
+    /// When each task on an unreachable agent is given up, if ever.
+    unreachable: BTreeMap<TaskId, Option<Instant>>,
 }
 
 pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u8, Failure> {
@@ -196,6 +199,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         lost_since: None,
         lost_told: false,
         drop_told: false,
+        unreachable: BTreeMap::new(),
     };
     run.finish(events, signals, done).await
 }
@@ -288,6 +292,7 @@ impl Run<'_> {
             }
             let printer = self.printer.clone();
             let (has_notice, next_notice) = (self.has_notice(), self.next_notice());
+            let give_up = self.next_give_up();
             tokio::select! {
                 event = events.next() => self.on_event(event?).await,
                 Some(outcome) = self.pending.join_next() => match outcome {
@@ -303,6 +308,7 @@ impl Run<'_> {
                 }
                 () = printer.closed(), if self.stop == Stop::No => self.end_all(exit::BROKEN_PIPE),
                 () = tokio::time::sleep_until(next_notice), if has_notice => self.give_notice().await,
+                () = tokio::time::sleep_until(give_up.unwrap_or(next_notice)), if give_up.is_some() => self.give_up().await,
             }
         }
     }
@@ -348,6 +354,7 @@ impl Run<'_> {
         if let Some(pinned) = self.plan.learn_image(&self.spec, status) {
             self.spec = Arc::new(pinned);
         }
+        self.note_reachability(task, status);
         match self.plan.on_status(task, status) {
             Step::Nothing => {}
             Step::Again => {
