@@ -131,7 +131,7 @@ async fn image(call: &Call, group: &PathId, role: &Role) -> Reply {
         pull_secret,
         ..Default::default()
     };
-    let found = super::images::inspect(call, &observe(call).await?.0, &spec, request)
+    let found = Box::pin(super::images::inspect(call, &observe(call).await?.0, &spec, request))
         .await
         .map_err(|why| Fault::new(409, why))?;
     ok(&found.map(|it| ImageFacts {

@@ -24,6 +24,8 @@ pub(super) async fn check(call: &Call, tree: &Tree) -> Result<Vec<String>, Fault
     let removed =
         ids.iter().filter(|id| tree.get(id).is_none() && call.view.actual.instances(id).next().is_some());
     let vacated = BTreeSet::from_iter(removed.filter_map(|id| Some(before.get(id)?.spec.role())));
+    // The same if the client of a dry run will remove it afterwards.
+    let prunes = call.is_dry_run() && call.flag("prunes", false)?;
     let (mut all, mut fresh) = (Vec::new(), None);
     for (old, new) in changed {
         let restarts = old.is_none_or(|it| it.last_config_change_at != new.last_config_change_at);
@@ -36,7 +38,7 @@ pub(super) async fn check(call: &Call, tree: &Tree) -> Result<Vec<String>, Fault
             restarts && it.state() == State::Running && it.id.config() != new.last_config_change_at
         });
         let hosts = BTreeSet::from_iter(outdated.map(|it| it.agent));
-        let replaces = !hosts.is_empty() || (old.is_none() && vacated.contains(new.spec.role()));
+        let replaces = !hosts.is_empty() || (old.is_none() && (prunes || vacated.contains(new.spec.role())));
         let mut workload = Workload { replaces, ..Workload::of(&new.spec) };
         if replaces && old.is_none_or(|old| old.spec.has_own_data() || stops_first(&new.spec)) {
             if fresh.is_none() && !workload.volumes.is_empty() {
@@ -126,6 +128,8 @@ fn place(
         let mut shorts = fit.lacks(agent, &agent.total);
         shorts.retain(|short| match short {
             Short::Feature(_) | Short::Consent(_) | Short::Scalar(GPUS) => true,
+            Short::Maintenance => !agent.draining && spec.sizing() != Sizing::PerAgent,
+            Short::Unable => spec.sizing() != Sizing::PerAgent,
             // These do not apply where the data already is.
             Short::Value(_) | Short::Role | Short::Port(_) => homes.is_empty(),
             _ => false,

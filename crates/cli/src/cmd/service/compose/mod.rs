@@ -108,7 +108,7 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
         cluster,
         project.definition().to_string().into_bytes(),
         change,
-        &(orphans.query() + &query + &project.planned()),
+        &(orphans.query(prune) + &query + &project.planned()),
     )
     .await
     .map_err(advise)?;

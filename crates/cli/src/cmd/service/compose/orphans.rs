@@ -134,9 +134,10 @@ impl Orphans {
         self.replaced.keys().map(PathId::to_string).collect()
     }
 
-    /// The parameters with which a dry run assumes [`remove_replaced`](Self::remove_replaced).
-    pub(super) fn query(&self) -> String {
-        self.replaced.keys().flat_map(|id| ["&remove=", id.as_str()]).collect()
+    /// The parameters with which a dry run assumes [`remove_replaced`](Self::remove_replaced), and takes new services for renamed ones.
+    pub(super) fn query(&self, prune: bool) -> String {
+        let prunes = (prune && !self.services.is_empty()).then_some("&prunes=true");
+        self.replaced.keys().flat_map(|id| ["&remove=", id.as_str()]).chain(prunes).collect()
     }
 
     pub(super) fn warn(&self) {
