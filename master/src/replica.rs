@@ -398,8 +398,7 @@ impl Replica {
         if leadership.founded && self.known_level > 0 {
             leadership.founded = false;
             if self.known_level > self.registry.level() {
-                let call =
-                    AdminId { request: level::FOUNDING_REQUEST, time: self.registry.time() };
+                let call = AdminId { request: level::FOUNDING_REQUEST, time: self.registry.time() };
                 let change = MasterChange::FinishUpgrade { level: self.known_level };
                 let time = leadership.time(now).max(self.registry.time());
                 let call = Call::ChangeMasters { call, change };

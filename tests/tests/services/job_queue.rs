@@ -130,7 +130,7 @@ async fn a_held_array_starts_when_released_and_is_queued_again_after_a_drain() {
     newest(&cli, "sweep", "ACTIVE").await;
 
     let agents = cli.json("agent list").await;
-    let agent = agents["agents"][0]["id"].as_str().expect("an id");
+    let agent = agents["agents"][0]["agent_id"].as_str().expect("an id");
     cli.exits(0, &format!("agent drain {agent} --deadline 1s --wait")).await;
     cli.exits(0, &format!("agent reactivate {agent}")).await;
     for (id, status) in [("sweep", "SUCCESS"), ("once", "FAILED"), ("old", "FAILED")] {

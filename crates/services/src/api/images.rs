@@ -123,7 +123,8 @@ impl Call {
             let request =
                 InspectImageRequest { image, role, pull_secret, digest_only: true, ..Default::default() };
             checks.push(Box::pin(async move {
-                let found = timeout_at(deadline, Box::pin(inspect(self, &self.view.actual, spec, request))).await;
+                let found =
+                    timeout_at(deadline, Box::pin(inspect(self, &self.view.actual, spec, request))).await;
                 Some((source, found.unwrap_or_else(|_| Err(SILENT.into())).transpose()?.map(|it| it.digest)))
             }));
         }

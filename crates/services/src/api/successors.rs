@@ -128,7 +128,6 @@ fn place(
         let mut shorts = fit.lacks(agent, &agent.total);
         shorts.retain(|short| match short {
             Short::Feature(_) | Short::Consent(_) | Short::Scalar(GPUS) => true,
-            Short::Maintenance => !agent.draining && spec.sizing() != Sizing::PerAgent,
             Short::Unable => spec.sizing() != Sizing::PerAgent,
             // These do not apply where the data already is.
             Short::Value(_) | Short::Role | Short::Port(_) => homes.is_empty(),

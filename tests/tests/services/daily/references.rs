@@ -127,7 +127,7 @@ async fn a_private_image_keeps_its_volume() {
     write("eng-login", json!({"file": "eng.token"}));
     desk.says("proffer apply compose.yaml --wait; proffer service exec eng/db -- ls /data", 0, "row").await;
 
-    let renamed = r#"sed 's/"db":{/"pg":{"user":"typo",/' compose.yaml >renamed.yaml; proffer service add renamed.yaml --prune"#;
+    let renamed = r#"sed 's/"db":{/"pg":{"user":"typo",/; s/{"file":"login"}/{"external":true,"name":"eng-login"}/' compose.yaml >renamed.yaml; proffer service add renamed.yaml --prune"#;
     desk.says(renamed, 2, "typo").await;
     desk.ok("proffer service exec eng/db -- true").await;
 
