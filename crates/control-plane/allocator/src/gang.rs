@@ -98,9 +98,12 @@ impl Allocator {
         for (number, item) in wants.items.iter().enumerate() {
             let mut missing = u64::from(item.unmet()).min(most - placement.placed);
             for (position, at) in agents.iter().enumerate() {
-                // On an agent that later holds wait for, it may take only what it holds.
+                // On an agent that later holds wait for, it may take only what it holds, unless it ends in time.
                 let shared = access.own.map(|own| &self.holds.all[own..]).filter(|all| {
-                    all[0].places.contains_key(at) && all[1..].iter().any(|it| it.places.contains_key(at))
+                    all[0].places.contains_key(at)
+                        && all[1..]
+                            .iter()
+                            .any(|it| it.places.contains_key(at) && !it.lends_until(access.ends_ms))
                 });
                 let layout = layout.or_else(|| shared?.first().filter(|_| access.guarantee.is_none()));
                 let (spot, allowed) =

@@ -210,15 +210,28 @@ impl Allocator {
         occupants: Option<Occupants<'_>>,
     ) -> bool {
         let Some(occupants) = occupants else { return false };
-        self.hold_first(self.overtaken(taker, tag, at), occupants)
+        self.hold_first(self.overtaken(taker, tag, Some(at)), occupants)
+            || (self.spends_share_of_earlier(taker, tag, at)
+                && self.hold_first(self.overtaken(taker, tag, None), occupants))
+    }
+
+    /// Whether the taker has an earlier demand that needs other agents. The grant raises the taker's share, so it may never be next on those.
+    fn spends_share_of_earlier(&self, taker: u32, tag: u64, at: u32) -> bool {
+        let spot = self.spot(at, self.now_ms);
+        let earlier = self.client(taker).queue.waiting().take_while(|it| tag > 0 && it.tag != tag);
+        earlier
+            .take_while(|it| self.holds.position(taker, it.tag).is_none())
+            .any(|it| !self.rests(taker, it.tag) && !self.fits(taker, it, spot, &spot.agent.total))
+    }
+
+    fn rests(&self, client: u32, tag: u64) -> bool {
+        self.holds.rests.get(&(client, tag)).is_some_and(|until_ms| self.now_ms < *until_ms)
     }
 
     /// Holds room for the first of these demands that has none and finds a place.
     fn hold_first(&mut self, demands: Vec<(u32, u64)>, occupants: Occupants<'_>) -> bool {
         for (client, tag) in demands {
-            if self.holds.position(client, tag).is_some()
-                || self.holds.rests.get(&(client, tag)).is_some_and(|until_ms| self.now_ms < *until_ms)
-            {
+            if self.holds.position(client, tag).is_some() || self.rests(client, tag) {
                 continue;
             }
             if self.holds.work / WORK_PER_MS > self.now_ms + BURST_MS {
@@ -244,14 +257,15 @@ impl Allocator {
         false
     }
 
-    /// The demands that come before the taker's and compete with it, in order.
-    fn overtaken(&self, taker: u32, tag: u64, at: u32) -> Vec<(u32, u64)> {
+    /// The demands that come before the taker's and compete with it on an agent, or with `None` anywhere, in order.
+    fn overtaken(&self, taker: u32, tag: u64, at: Option<u32>) -> Vec<(u32, u64)> {
         if self.stating.is_empty() && self.queuing.is_empty() && self.replacing.is_empty() {
             return Vec::new();
         }
-        let (spot, rank) = (self.spot(at, self.now_ms), self.rank(taker, self.purpose(taker, tag)));
+        let (spot, rank) =
+            (at.map(|at| self.spot(at, self.now_ms)), self.rank(taker, self.purpose(taker, tag)));
         let competes = |client: u32, wants: &Wants| {
-            self.fits(client, wants, spot, &spot.agent.total)
+            spot.is_none_or(|spot| self.fits(client, wants, spot, &spot.agent.total))
                 || (self.ledger.share_limit(self.client(client).account, self.client(taker).account))
         };
         let mut found = Vec::new();
@@ -314,7 +328,8 @@ impl Allocator {
                     .filter(is_tied)
                     .filter(|it| {
                         self.client(*it).queue.waiting().next().is_some_and(|wants| {
-                            wants.is_gang || !self.fits(*it, wants, spot, &spot.agent.free)
+                            wants.is_gang
+                                || spot.is_some_and(|spot| !self.fits(*it, wants, spot, &spot.agent.free))
                         })
                     })
                     .take(OVERTAKEN_MAX)

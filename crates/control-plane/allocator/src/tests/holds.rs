@@ -215,6 +215,21 @@ fn a_large_request_waits_only_for_the_tasks_that_ran_before_it() {
 }
 
 #[test]
+fn later_work_on_other_agents_does_not_keep_a_request_from_its_roles_share() {
+    let mut world = World::new(&["cpus:4;gpus:1"]);
+    world.stagger("b", false);
+    world.tell(Event::AgentAdded { agent: agent(1), total: r("cpus:4") });
+    world.run_for(5);
+    world.stagger("a", false);
+    world.submit("a", "cpus:2;gpus:1", 1, 5);
+    for team in ["a", "b"] {
+        world.submit(team, "cpus:1", 100, 40);
+    }
+    world.run_for(200);
+    assert_eq!(world.starts.get(&9), Some(&30));
+}
+
+#[test]
 fn held_room_is_lent_to_tasks_that_end_in_time() {
     let mut world = World::new(&["cpus:4"]);
     world.stagger("a", true);
