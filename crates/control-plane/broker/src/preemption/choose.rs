@@ -34,6 +34,7 @@ pub(super) struct Cost {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Loss {
+    services: usize,
     /// What is killed of the short kinds, in millionths of what is needed.
     size: u64,
     launches: usize,
@@ -126,7 +127,11 @@ impl Scene<'_> {
                         .amounts()
                         .map(|(kind, _)| millionths(victim.frees.amount(kind), need.amounts.amount(kind)));
                     let size = loss.size.saturating_add(sizes.max().unwrap_or(0));
-                    Loss { size, launches: loss.launches + victim.unit.members.len() }
+                    Loss {
+                        services: loss.services + usize::from(victim.is_service()),
+                        size,
+                        launches: loss.launches + victim.unit.members.len(),
+                    }
                 })
         };
         let oldest = victims.iter().map(|victim| self.candidates[*victim].first_launch()).min();
@@ -168,15 +173,15 @@ impl Scene<'_> {
         order
     }
 
-    /// Units with a notice for this role come first, then those that are being killed slowly. Those with a notice for
-    /// another role come last.
+    /// Units with a notice for this role come first, then those that are being killed slowly. Services, and then
+    /// those with a notice for another role, come last.
     pub(super) fn reluctance(&self, at: usize, role: &Role) -> u8 {
         let candidate = &self.candidates[at];
         match candidate.noticed_for.filter(|other| self.follows_notices || *other != role) {
             Some(other) if other == role => 0,
             None if candidate.unit.members.iter().all(|task| task.kill.is_some()) => 1,
-            None => 2,
-            Some(_) => 3,
+            None => 2 + u8::from(candidate.is_service()),
+            Some(_) => 4,
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use proffer_registry::{Account, Accounts, Registry, Unit, is_leaving};
+use proffer_types::record::Lifetime;
 use proffer_types::{Agent, AgentId, LaunchId, Quantities, Resources, Role};
 
 use super::plan::{Situation, Want};
@@ -36,6 +37,14 @@ pub(super) struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
+    /// Packages and other frameworks state no lifetime, but only servers have checks.
+    pub(super) fn is_service(&self) -> bool {
+        self.unit.members.iter().any(|task| match task.spec.lifetime {
+            Lifetime::Unknown => task.spec.health.is_some() || task.spec.readiness.is_some(),
+            stated => stated == Lifetime::Service,
+        })
+    }
+
     /// Launch ids grow, so the youngest has the highest.
     pub(super) fn first_launch(&self) -> LaunchId {
         self.unit.members[0].launch_id

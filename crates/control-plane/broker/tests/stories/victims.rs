@@ -10,7 +10,7 @@ use proffer_types::command::{AcceptPart, AdminId, CallId, Command, Entry, Launch
 use proffer_types::demand::{Demand, Shape};
 use proffer_types::preemption::PreemptionOrder;
 use proffer_types::quota::{Limit, parse_guarantee};
-use proffer_types::record::{ExecutorSpec, TaskSpec};
+use proffer_types::record::{ExecutorSpec, Lifetime, TaskSpec};
 use proffer_types::roles::{RoleChange, RoleOrder};
 use proffer_types::volume::{Labels, Mount, NewVolume};
 use proffer_types::{
@@ -178,6 +178,22 @@ fn the_youngest_tasks_that_make_the_shape_fit_are_taken() {
     );
     let too_large = lab.plan(&[want("web", "cpus:5", 1)]);
     assert_eq!((too_large.victims.len(), too_large.unmet[&role("web")]), (0, Obstacle::NoVictims));
+}
+
+#[test]
+fn services_are_taken_last() {
+    let mut lab = Lab::new(&["cpus:2", "cpus:1"]);
+    lab.run(0, "eng/ci", "job=cpus:1");
+    for (agent, id) in [(0, "api"), (1, "shop")] {
+        lab.operate(
+            agent,
+            "eng/ci",
+            vec![launch(id, TaskSpec { lifetime: Lifetime::Service, ..spec("cpus:1") })],
+        );
+    }
+    lab.quota("eng/web", "cpus:2", "");
+    assert_eq!(lab.victims(want("eng/web", "cpus:1", 1)), "job");
+    assert_eq!(lab.victims(want("eng/web", "cpus:1", 2)), "job shop");
 }
 
 #[test]
