@@ -2,7 +2,7 @@
 //! `PROFFER_JOB_SEEDS=0..1000` selects other histories.
 
 use proffer_types::{Reason, Role, TaskState};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::histories::{Dice, for_each_seed};
 use super::outcomes::need;
@@ -35,8 +35,13 @@ impl History {
             ("retried", json!({"labels": {"PROFFER_RETRIES": "1"}})),
             ("gang", json!({"labels": {"PROFFER_RETRIES": "1", "PROFFER_GANG": "2"}})),
         ]);
+        let seconds = self.dice.pick(&["5", "40", "200"]);
+        self.start(kind, seconds, &more);
+    }
+
+    fn start(&mut self, kind: &str, seconds: &str, more: &Value) {
         let id = format!("{kind}.{}", self.world.jobs.entries.len());
-        self.world.define(&job(&id, self.dice.pick(&["5", "40", "200"]), &more)).unwrap();
+        self.world.define(&job(&id, seconds, more)).unwrap();
         self.world.start(&id);
     }
 
@@ -65,6 +70,12 @@ impl History {
             }
             (6, _) => self.world.crash_after = Some(1 + self.dice.below(6)),
             (7, _) => _ = self.service.get_or_insert(0),
+            // Single submissions rarely leave a full cluster without a backlog.
+            (8, _) => {
+                for _ in (self.off.len() + running.len()) as u64..MACHINES {
+                    self.start("retried", "200", &json!({"labels": {"PROFFER_RETRIES": "1"}}));
+                }
+            }
             (9.., _) => self.submit(),
             _ => {}
         }
