@@ -1,6 +1,7 @@
 //! `proffer run` launches tasks again: elsewhere if their node is broken, and with `--retries` if they fail.
 
-use proffer_tests::cluster::{Cluster, Options};
+use nix::sys::signal::Signal;
+use proffer_tests::cluster::{Cluster, Options, until};
 
 use super::{LIMIT, good, json};
 
@@ -42,4 +43,24 @@ async fn a_failed_task_is_retried_as_often_as_asked() {
     );
     let detached = cluster.run(LIMIT, &["run", "--retries", "1", "--detach", "--", "true"]).await;
     assert!(detached.code == Some(2) && detached.stderr.contains("--detach"), "{detached:?}");
+}
+
+#[tokio::test]
+async fn a_task_on_an_unreachable_agent_is_given_up_and_retried() {
+    let cluster = Cluster::start(Options { agents: 2, heartbeat_ms: 1_000, ..Options::default() }).await;
+    let script = "[ $PROFFER_TASK_ID = sh-2 ] || exec sleep 3600";
+    let typed = ["run", "--retries", "1", "--give-up-after", "1s", "--", "sh", "-c", script];
+    let freeze = async {
+        let busy = until("the first attempt runs", LIMIT, async || {
+            ends(&cluster).await.iter().find(|it| it.starts_with("RUNNING"))?;
+            (0..2).find(|agent| !cluster.supervisors(*agent).is_empty())
+        })
+        .await;
+        cluster.agents[busy].signal(Signal::SIGSTOP);
+        busy
+    };
+    let (ran, frozen) = tokio::join!(cluster.run(LIMIT, &typed), freeze);
+    cluster.agents[frozen].signal(Signal::SIGCONT);
+    assert!(ran.code == Some(0) && ran.stderr.contains("retry 1 of 1"), "{ran:?}");
+    cluster.all_free(LIMIT).await;
 }

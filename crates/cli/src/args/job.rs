@@ -151,6 +151,7 @@ const REFUSED: [&str; 6] = ["name", "ports", "publish", "interactive", "tty", "d
     mut_arg("revocable", |arg| arg.help("Run only on idle resources of other tasks, and again after each eviction. Needs agents that oversubscribe")),
     mut_arg("array", |arg| arg.value_name("N").value_parser(array)),
     mut_arg("retries", |arg| arg.default_value(None).help("Retry each index, or the whole gang, up to N times after a failure, with a growing delay. With 0, each task runs at most once [default: none, but an array's task runs again if the cluster stops or loses it]")),
+    mut_arg("give_up_after", |arg| arg.help("How long to wait for a task on an unreachable agent [default: 5m; never with writable storage or --concurrency forbid or replace]")),
     mut_arg("network", |arg| arg.value_name("host|bridge|NAME").help("`host`: the node's network; `bridge`: a private address; or a named network [default: host]")),
     mut_arg("no_entrypoint", |arg| arg.help("Run the command through the image's /bin/sh, without its entrypoint")),
     mut_arg("file", |arg| arg.value_parser(parse::service_file)),
@@ -186,9 +187,6 @@ pub(crate) struct CreateArgs {
     /// The time limit of each attempt, as in 30m.
     #[arg(long, value_name = "TIME", value_parser = time_limit)]
     pub(crate) timeout: Option<String>,
-    /// How long to wait for a task on an unreachable agent [default: 5m; never with writable storage or --concurrency forbid or replace].
-    #[arg(long, value_name = "TIME|never", value_parser = give_up_time)]
-    pub(crate) give_up_after: Option<String>,
     /// From -1000 to 1000. Within a role, higher numbers start first [default: 0].
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
     pub(crate) priority: Option<i32>,
@@ -236,8 +234,4 @@ fn array(text: &str) -> Result<u32, String> {
 /// The text is kept, so that the definition shows what was typed.
 fn time_limit(text: &str) -> Result<String, String> {
     parse::duration(text).map(|_| text.into())
-}
-
-fn give_up_time(text: &str) -> Result<String, String> {
-    if text.eq_ignore_ascii_case("never") { Ok(text.into()) } else { time_limit(text) }
 }

@@ -9,6 +9,14 @@ use proffer_types::host_access;
 
 use crate::parse;
 
+/// The text is kept, so that a job's definition shows what was typed.
+fn give_up_time(text: &str) -> Result<String, String> {
+    if !text.eq_ignore_ascii_case("never") {
+        parse::duration(text)?;
+    }
+    Ok(text.into())
+}
+
 // `service run` and `job create` share these flags: translate or refuse a new one in `cmd/service/run.rs` and
 // `cmd/job/create.rs`.
 #[derive(Clone, Debug, Args)]
@@ -135,6 +143,9 @@ pub(crate) struct RunArgs {
     /// Relaunch a task that fails, is lost with its node, or is preempted or evicted, up to N times. A task that was killed on request is not relaunched.
     #[arg(long, value_name = "N", default_value = "0", value_parser = clap::value_parser!(u32).range(..=1_000), conflicts_with_all = ["detach", "interactive"])]
     pub(crate) retries: Option<u32>,
+    /// How long to wait for a task on an unreachable agent before it counts as failed [default: 5m with --retries and without writable storage; otherwise never].
+    #[arg(long, value_name = "TIME|never", value_parser = give_up_time, conflicts_with = "detach")]
+    pub(crate) give_up_after: Option<String>,
     /// Also run on revocable resources: CPU and memory that other tasks hold but leave idle. Such a task is evicted when they need it back, so combine this with --retries.
     #[arg(long, conflicts_with_all = ["disk", "ports", "publish"])]
     pub(crate) revocable: bool,

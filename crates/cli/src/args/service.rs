@@ -328,7 +328,7 @@ pub(crate) struct ServiceExecArgs {
 #[derive(Debug, Args)]
 #[command(
     mut_args(|arg| {
-        let refused = ["name", "interactive", "array", "detach", "retries", "revocable"].contains(&arg.get_id().as_str());
+        let refused = ["name", "interactive", "array", "detach", "retries", "give_up_after", "revocable"].contains(&arg.get_id().as_str());
         if refused { arg.hide(true) } else { arg }
     }),
     mut_arg("role", |arg| arg.hide_default_value(true).help("The role: services, or the name of the service's top-level group")),

@@ -47,7 +47,7 @@ pub(super) fn definition(args: &CreateArgs) -> Result<Value, Failure> {
         json!({"id": id, "cron": cron, "timezone": args.timezone, "concurrencyPolicy": policy})
     });
     let mut spec = run_of(&app);
-    if let Some(time) = &args.give_up_after {
+    if let Some(time) = &args.run.give_up_after {
         spec["restart"]["giveUpAfter"] = time.as_str().into();
     }
     Ok(without_empty(json!({

@@ -111,6 +111,8 @@ struct Run<'a> {
     drop_told: bool,
     /// When each task on an unreachable agent is given up, if ever.
     unreachable: BTreeMap<TaskId, Option<Instant>>,
+    /// `None` if the user has not chosen a time. `Duration::MAX` means never.
+    give_up_after: Option<Duration>,
 }
 
 pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u8, Failure> {
@@ -200,6 +202,10 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         lost_told: false,
         drop_told: false,
         unreachable: BTreeMap::new(),
+        give_up_after: args
+            .give_up_after
+            .as_deref()
+            .map(|it| crate::parse::duration(it).unwrap_or(Duration::MAX)),
     };
     run.finish(events, signals, done).await
 }

@@ -1,4 +1,4 @@
-//! Tasks on unreachable agents. With `--retries` they are given up as those of jobs are.
+//! Tasks on unreachable agents. With `--retries` or `--give-up-after` they are given up as those of jobs are.
 
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ impl Run<'_> {
             let may_overlap = self.plan.retries() > 0
                 && container.persistent.is_empty()
                 && !written.any(|it| matches!(it.source, VolumeSource::Host(_)));
-            self.unreachable.insert(task.clone(), may_overlap.then(|| Instant::now() + GIVE_UP));
+            let wait = self.give_up_after.or_else(|| may_overlap.then_some(GIVE_UP));
+            self.unreachable.insert(task.clone(), wait.and_then(|it| Instant::now().checked_add(it)));
             self.explain(
                 "waiting for tasks on an unreachable agent; `proffer agent gone AGENT` ends them".into(),
             );
@@ -35,8 +36,9 @@ impl Run<'_> {
     }
 
     pub(super) async fn give_up(&mut self) {
-        let (is_allowed, now) =
-            (Box::pin(defaults(&self.cluster.admin)).await >= Some(Defaults::V0_6), Instant::now());
+        let is_allowed = self.give_up_after.is_some()
+            || Box::pin(defaults(&self.cluster.admin)).await >= Some(Defaults::V0_6);
+        let now = Instant::now();
         let due = self.unreachable.iter().filter(|(_, at)| at.is_some_and(|at| at <= now));
         for task in Vec::from_iter(due.map(|(task, _)| task.clone())) {
             if is_allowed {

@@ -92,6 +92,7 @@ fn refuse_unsupported(run: &RunArgs) -> Result<(), Failure> {
         (run.array.is_some(), "--array", "use --instances"),
         (run.detach, "--detach", "a service always runs in the background"),
         (run.retries > Some(0), "--retries", "a service is always restarted"),
+        (run.give_up_after.is_some(), "--give-up-after", "set unreachableStrategy in its definition"),
         (run.revocable, "--revocable", "services run only on regular resources"),
         (
             !persistent.is_empty(),
