@@ -157,6 +157,13 @@ impl<'a> Misses<'a> {
         shorts.iter().map(describe).collect()
     }
 
+    /// Whether the closest agent lacks only amounts that other tasks use.
+    pub fn is_crowded_out(&self) -> bool {
+        self.misses.first().is_some_and(|Miss { agent, shorts }| {
+            shorts.iter().all(|it| matches!(it, Short::Scalar(_)) && is_busy(&self.fit, agent, it))
+        })
+    }
+
     /// What would make room on the closest agent.
     pub fn would_help(&self) -> String {
         let fit = &self.fit;

@@ -330,6 +330,11 @@ impl<'a> Explainer<'a> {
         let help = match lower_floor(&misses, spec, self.desired, self.service) {
             Some(lower) => format!("{}, or {lower}", misses.would_help()),
             None if is_pinned => format!("room on that agent; or {}", crate::pinned::MOVE),
+            None if misses.is_crowded_out() => format!(
+                "{}, or a guarantee that takes room from other roles: `proffer role set {} --guarantee RESOURCES`",
+                misses.would_help(),
+                spec.role()
+            ),
             None => misses.would_help(),
         };
         let (agents, more_agents) = misses.listed();

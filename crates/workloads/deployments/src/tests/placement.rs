@@ -151,10 +151,8 @@ fn the_explanation_lists_everything_that_is_short_and_the_smallest_remedy() {
         row("n0", &[zone, "cpus: 2 wanted, 1 free, 1 in all"]),
     ];
     assert_eq!((why.cause, why.missing, why.ever, &why.agents[..]), (Cause::NoAgentFits, 2, true, &rows[..]));
-    assert_eq!(
-        (why.would_help.as_deref(), cluster.status("/web")),
-        (Some("1.5 cpus free on n1"), Status::Waiting)
-    );
+    assert!(why.would_help.unwrap().starts_with("1.5 cpus free on n1, or a guarantee"));
+    assert_eq!(cluster.status("/web"), Status::Waiting);
     let offers = &queue(&cluster.desired, &cluster.actual, cluster.now)[0].offers;
     let summary = offers.last_offers();
     assert_eq!(
