@@ -173,11 +173,19 @@ impl<'a> JobCall<'a> {
     /// Refuses an update that would break a job. What a new job lacks, or what the job lacked before, is a warning.
     async fn check_references(&self, new: &Definition) -> Result<Vec<String>, Fault> {
         let old = self.job(&new.job.id).ok().map(|it| Workload::of_job(&it.record.definition));
-        let both = Vec::from_iter([Workload::of_job(new)].into_iter().chain(old));
+        let mut both = Vec::from_iter([Workload::of_job(new)].into_iter().chain(old));
         let mut missing = Box::pin(references::missing(self.call, &both)).await?;
         if let ([now, before], false) = (&missing[..], self.call.has_unknown_plans()) {
             let broken = Vec::from_iter(now.iter().filter(|it| !before.contains(it)).cloned());
             references::refuse(&broken, "The job was not changed")?;
+        }
+        // Only a warning, because a pipeline may push the image after it has updated the job.
+        if let [now, before] = &mut both[..]
+            && missing[0].is_empty()
+            && now.differs_on_agents(before)
+        {
+            now.candidates = self.report().candidates(new);
+            return Box::pin(references::check(self.call, &both[..1])).await;
         }
         Ok(missing.swap_remove(0))
     }

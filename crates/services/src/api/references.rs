@@ -66,6 +66,11 @@ impl Workload {
         all.map(|(role, name)| format!("{role}/{name}")).collect()
     }
 
+    /// Whether it refers to something else that only an agent can check.
+    pub(super) fn differs_on_agents(&self, other: &Self) -> bool {
+        self.tasks.iter().zip(&other.tasks).any(|(a, b)| a.user != b.user || a.container != b.container)
+    }
+
     fn network(&self) -> Option<&str> {
         self.tasks.iter().find_map(|it| Some(&*it.membership.as_ref()?.network))
     }
@@ -168,7 +173,7 @@ async fn missing_secrets(call: &Call, names: BTreeSet<String>) -> Result<BTreeSe
         let changed = match call.services.handle.certificates(request.clone()).await {
             Ok(response) if !response.changed.is_empty() => response.changed,
             Err(why) if why.refused().is_none() => return Err(Fault::new(503, why)),
-            // An insecure cluster has no account for this daemon, but lists its secrets for anyone.
+            // Masters of 0.5 refuse that in an insecure cluster, but list its secrets for anyone.
             _ => {
                 if let Ok(all) = proffer_client::access::get(&call.services.jobs.admin).await {
                     let stored =

@@ -19,15 +19,16 @@ pub(super) async fn check(call: &Call, tree: &Tree) -> Result<Vec<String>, Fault
     call.access.check_change(before, tree, call.view.desired.options())?;
     let changed =
         Vec::from_iter(ids.iter().filter_map(|id| Some((before.get(id).map(|it| &**it), &**tree.get(id)?))));
-    let mut warnings = new_networks(call, &changed).await?;
+    let warnings = new_networks(call, &changed).await?;
     // A renamed service replaces the one that the same change removes.
     let removed =
         ids.iter().filter(|id| tree.get(id).is_none() && call.view.actual.instances(id).next().is_some());
     let vacated = BTreeSet::from_iter(removed.filter_map(|id| Some(before.get(id)?.spec.role())));
     // The same if the client of a dry run will remove it afterwards.
     let prunes = call.is_dry_run() && call.flag("prunes", false)?;
-    let (mut all, mut fresh) = (Vec::new(), None);
+    let (mut all, mut fresh, mut ignored) = (Vec::new(), None, Vec::new());
     for (old, new) in changed {
+        ignored.extend(old.and_then(|old| ignored_constraint(&old.spec, &new.spec, &call.view.actual)));
         let restarts = old.is_none_or(|it| it.last_config_change_at != new.last_config_change_at);
         let kept = old.filter(|_| !restarts).map_or(0, |it| it.spec.instances());
         if new.spec.instances() <= kept || (new.spec.settings().project.is_some() && call.has_unknown_plans())
@@ -62,8 +63,19 @@ pub(super) async fn check(call: &Call, tree: &Tree) -> Result<Vec<String>, Fault
     let more = references::check(call, &all).await?;
     let more =
         Vec::from_iter(more.into_iter().filter(|it| !warnings.iter().any(|known| it.ends_with(known))));
-    warnings.extend(more);
-    Ok(warnings)
+    Ok([warnings, more, ignored].concat())
+}
+
+/// Instances stay with their volumes, as in Marathon, so a new constraint does not move them.
+fn ignored_constraint(old: &Spec, new: &Spec, actual: &Actual) -> Option<String> {
+    new.claims().next()?;
+    new.constraints().iter().filter(|it| !old.constraints().contains(it)).find_map(|constraint| {
+        let mut homes = actual.volumes(new.id()).filter_map(|(_, volume)| actual.agent(volume.agent));
+        let (id, host) = (new.id(), &homes.find(|agent| !agent.passes(constraint))?.host);
+        Some(format!(
+            "{id} stays with its volume on {host}, against the constraint {constraint}: `proffer volume move` moves it"
+        ))
+    })
 }
 
 /// Refuses a network that a service newly names and cannot join, even if nothing starts.
@@ -145,4 +157,28 @@ fn place(
             Some(format!("{id} has no agent to start on. {}", Misses::new(fit, misses).closest()));
     }
     workload.homes.extend(homes);
+}
+
+#[cfg(test)]
+mod tests {
+    use proffer_cluster::testing::{agent, unreserved};
+    use proffer_marathon::{PathId, parse_app};
+
+    use super::*;
+
+    #[test]
+    fn nothing_stops_for_a_successor_that_a_full_disk_would_refuse() {
+        let app = serde_json::json!({"id": "/db", "cmd": "serve"});
+        let spec = Spec::from(parse_app(&app, &PathId::root()).unwrap().0);
+        let misfit = |problem: Option<&str>| {
+            let mut only = agent(1, unreserved(proffer_cluster::quantities([4_000, 1 << 32, 0, 0])));
+            only.problem = problem.map(Into::into);
+            let (mut actual, mut workload) = (Actual::new(0), Workload::of(&spec));
+            actual.set_agent(only);
+            place(&mut workload, None, &spec, &[AgentId(1)].into(), &actual);
+            workload.misfit
+        };
+        assert_eq!(misfit(None), None);
+        assert!(misfit(Some("its disk is full")).unwrap().contains("its disk is full"));
+    }
 }

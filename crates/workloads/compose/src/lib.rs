@@ -184,8 +184,13 @@ impl Project {
     /// The query that tells a dry run what the client creates before it deploys the project.
     pub fn planned(&self) -> String {
         let secrets = self.secrets.keys().map(|name| format!("&secret={}/{name}", self.role()));
+        secrets.chain([self.planned_volumes()]).collect()
+    }
+
+    /// The same once the secrets are stored.
+    pub fn planned_volumes(&self) -> String {
         let volumes = self.volumes.keys().map(|name| format!("&volume={}/{name}", self.role()));
-        secrets.chain(volumes).chain(["&planned".into()]).collect()
+        volumes.chain(["&planned".into()]).collect()
     }
 
     /// The group with all its apps.

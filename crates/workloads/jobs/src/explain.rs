@@ -1,6 +1,6 @@
 //! Why a job or a run waits.
 
-use proffer_cluster::{Cluster, Miss, Misses};
+use proffer_cluster::{AgentId, Cluster, Miss, Misses};
 use proffer_types::TaskState;
 
 use crate::cron::rfc3339;
@@ -22,6 +22,12 @@ pub fn fit_warning(definition: &Definition, cluster: &Cluster) -> Option<String>
 }
 
 impl Report<'_> {
+    /// The agents that could run a job if they were empty.
+    pub fn candidates(&self, definition: &Definition) -> Vec<AgentId> {
+        let Some(fit) = definition.fit() else { return Vec::new() };
+        self.cluster.agents().filter(|it| fit.lacks(it, &it.total).is_empty()).map(|it| it.id).collect()
+    }
+
     pub fn explain(&self, entry: &Entry) -> Explanation {
         let mut wants = wants(self.jobs, self.tasks, self.cluster, self.now);
         wants.retain(|want| &*want.run.job == entry.id());

@@ -25,7 +25,7 @@ async fn a_broken_reference_stops_no_instance() {
     let db = json!({
         "id": "/eng/db", "cpus": 0.1, "env": {"PW": {"secret": "pw"}}, "secrets": {"pw": {"source": "one"}},
         "container": {"docker": {"image": desk.image(), "parameters": []}, "volumes": [data]},
-        "user": "root", "fetch": [], "labels": {},
+        "user": "root", "fetch": [], "labels": {}, "constraints": [],
     });
     let pod = json!({
         "id": "/eng/pod", "environment": db["env"], "secrets": db["secrets"],
@@ -65,6 +65,8 @@ async fn a_broken_reference_stops_no_instance() {
         }
         desk.refuses_put("apps/eng/db", text).await;
     }
+    write(&db, "/constraints", json!([["hostname", "IS", "elsewhere"]]));
+    desk.says("proffer service add bad.json --dry-run", 0, "stays with its volume").await;
     write(&pod, "/secrets/pw/source", json!("typo"));
     desk.refuses_put("pods/eng/pod", "no secret eng/typo").await;
     write(&db, "/secrets/pw/source", json!("ads/typo"));
@@ -100,6 +102,9 @@ async fn a_broken_reference_stops_no_instance() {
         "job eng.dump, service /eng/db, the cluster setting edge-certificate, 1 that you may not view";
     desk.says("proffer secret delete eng/two", 0, users).await;
     desk.says("proffer job run eng.dump", 2, "no secret eng/two").await;
+
+    let create = "proffer job create eng.report --force --image $IMAGE";
+    desk.says(&format!("{create} -- true; {create} --user typo -- true"), 0, "cannot start on").await;
 }
 
 #[tokio::test]
@@ -127,7 +132,7 @@ async fn a_private_image_keeps_its_volume() {
     write("eng-login", json!({"file": "eng.token"}));
     desk.says("proffer apply compose.yaml --wait; proffer service exec eng/db -- ls /data", 0, "row").await;
 
-    let renamed = r#"sed 's/"db":{/"pg":{"user":"typo",/; s/{"file":"login"}/{"external":true,"name":"eng-login"}/' compose.yaml >renamed.yaml; proffer service add renamed.yaml --prune"#;
+    let renamed = r#"sed 's/"db":{/"pg":{"user":"typo",/' compose.yaml >renamed.yaml; proffer service add renamed.yaml --prune"#;
     desk.says(renamed, 2, "typo").await;
     desk.ok("proffer service exec eng/db -- true").await;
 

@@ -104,14 +104,13 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
         orphans.warn();
     }
     // Whatever the cluster refuses must be known before the first step.
-    let mut planned = preview(
-        cluster,
-        project.definition().to_string().into_bytes(),
-        change,
-        &(orphans.query(prune) + &query + &project.planned()),
-    )
-    .await
-    .map_err(advise)?;
+    let check = |plans: &str| {
+        let query = orphans.query(prune) + &query + plans;
+        Box::pin(async move {
+            preview(cluster, project.definition().to_string().into_bytes(), change, &query).await
+        })
+    };
+    let mut planned = check(&project.planned()).await.map_err(advise)?;
     // The command creates the project's network itself.
     let advice = project.network.as_ref().map(|name| format!("proffer network create {name} "));
     for warning in
@@ -155,6 +154,10 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
     shared::store_identity(cluster, project).await?;
     // First, because only the attempt shows whether a cluster that is not secured takes them.
     store_secrets(cluster, project).await?;
+    // Agents can check a private image only once its pull secret is stored.
+    if prune && !project.secrets.is_empty() && !orphans.ids().is_empty() {
+        check(&project.planned_volumes()).await?;
+    }
     if Box::pin(storage.apply()).await? > 0 {
         return Err(Failure::new(Code::Timeout, INCOMPLETE));
     }
