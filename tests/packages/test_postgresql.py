@@ -264,8 +264,10 @@ def moves(cluster: Cluster) -> None:
 
     print("The primary passes the lead before it moves, and says what that loses.")
     db.sql("create unlogged table cache ()")
+    successor = db.task("server-1")
     cluster.run("volume", "move", "services/postgresql/server-0", "--to", cluster.pod(db.name, "server-1")["host"])
     db.check()
+    assert db.task("server-1") == successor, "the new primary was restarted for its standby's address"
     assert db.primary() == "server-1" and db.sql("select a.n + b.n from a, b") == "2"
     assert "unlogged tables" in cluster.run("package", "show", db.name)
     cluster.uninstall(db.name)

@@ -284,9 +284,8 @@ impl Engine {
             return Ok(Ok(()));
         }
         if is_by_user
-            && let Some(feature) = next.as_ref().and_then(Installation::unknown_to_0_4)
-            && self.term.store.upgrade(self.term.admin.cluster_version().await.unwrap_or(0)).await?
-                < proffer_types::level::V0_5
+            && let Some((feature, version)) = next.as_ref().and_then(Installation::newest_feature)
+            && self.term.store.upgrade(self.term.admin.cluster_version().await.unwrap_or(0)).await? < version
         {
             return Ok(Err(Error::UpgradeUnfinished(feature)));
         }

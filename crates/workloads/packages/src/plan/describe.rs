@@ -97,7 +97,14 @@ impl Survey<'_> {
             pods.iter().filter_map(|pod| Some(format!("{}: {}", pod.name, pod.cannot_write.as_ref()?))),
         );
         let waiting = match (cause, cannot_write.first()) {
-            (Some(pod), _) if pod.cannot_write.is_none() || pod.state == PodState::Ready => waiting,
+            // A full leader is the reason why its followers do not catch up.
+            (Some(pod), _)
+                if pod.cannot_write.is_none()
+                    && !pods.iter().any(|it| it.leads && it.cannot_write.is_some()) =>
+            {
+                waiting
+            }
+            (Some(pod), _) if pod.cannot_write.is_some() && pod.state == PodState::Ready => waiting,
             (_, full) => full.cloned().or(waiting),
         };
         let status = match cause.map(|pod| rank(&pod)) {

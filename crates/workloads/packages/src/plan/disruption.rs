@@ -60,7 +60,7 @@ impl<'a> Survey<'a> {
         let installation = self.installation;
         let is_outdated = |id: &PodId| {
             let rendered = self.render(id, installation.pods[id].release).ok();
-            self.task(id).zip(rendered).is_some_and(|((task, _), now)| task.fingerprint != now.fingerprint)
+            self.task(id).zip(rendered).is_some_and(|((task, _), now)| !self.is_up_to_date(task, &now))
         };
         // Restarts are in order, and would wait for this pod.
         if is_outdated(id) || installation.pods[id].release != installation.target {
@@ -92,7 +92,9 @@ impl<'a> Survey<'a> {
         let is_due = is_moving || agent.overdue;
         // A follower with all writes is not ready between two leaders, and is about to be needed.
         let is_idle = self.ready(id).is_none() && is_due && (!has_leader || leads);
-        if is_idle || (has_leader && !leads && !pod.data.is_current()) {
+        // Followers cannot catch up from a leader that cannot write, so the move must not wait for them.
+        let is_stuck = is_moving && leads && self.is_full(id) && !self.yields_for_room(id);
+        if is_idle || is_stuck || (has_leader && !leads && !pod.data.is_current()) {
             return Some(Ok(()));
         } else if pod.goal == Goal::Empty || pod.replacing {
             return waits("its hand-over".into());

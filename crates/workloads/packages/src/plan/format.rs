@@ -63,6 +63,7 @@ pub(crate) struct PodType {
     pub workdir: String,
     pub argv: Vec<Argument>,
     pub env: BTreeMap<String, String>,
+    pub follower_env: BTreeMap<String, String>,
     pub ports: Vec<String>,
     pub volume: Option<Volume>,
     pub auto_replace: bool,
@@ -376,6 +377,9 @@ impl PodType {
         }
         if self.shared_log == Some(true) && !self.synchronous {
             return Err("`shared_log` needs `synchronous`".into());
+        }
+        if !self.follower_env.is_empty() && self.lead.is_none() {
+            return Err("`follower_env` needs `lead`".into());
         }
         if (self.failover.is_some() || self.keep_lead) && !self.synchronous {
             return Err("`failover` and `keep_lead` need `synchronous`".into());

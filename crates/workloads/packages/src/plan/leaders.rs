@@ -213,7 +213,11 @@ impl<'a> Survey<'a> {
         let (pod, name) = (&installation.pods[id], &installation.name);
         let source = installation.peers(id).filter(|(_, it)| it.data.exists()).max_by_key(|(_, it)| it.data);
         let is_coming = source.is_some_and(|(other, it)| {
-            it.data.is_current() && self.task(other).is_some_and(|(_, task)| !self.is_silent(task))
+            let restarts = || it.runs() && self.obstacle(other).is_none() && self.crash(other).is_none();
+            it.data.is_current()
+                && self
+                    .task(other)
+                    .map_or_else(|| self.is_moving(other) || restarts(), |(_, task)| !self.is_silent(task))
         });
         if installation.replication(kind) != Replication::Leader || pod.data.is_current() || is_coming {
             return None;

@@ -27,6 +27,8 @@ const HEALTH_GRACE_MS: u64 = 120_000;
 const OPEN_FILES: u64 = 4_096;
 /// Stored in the volume, so the fact survives whatever happens to the masters, and moves with a backup.
 const ONCE_MARKER: &str = ".proffer-once";
+/// The bits of a fingerprint from this one on are those of `follower_env`, and 0 without it.
+const FOLLOWER_BIT: u32 = 40;
 
 /// A pod's task, with plain amounts of resources.
 #[derive(Clone, Debug)]
@@ -42,6 +44,11 @@ impl Rendered {
     /// Whether a task of `self` can keep running as one of `other`. `once` has no effect on a task that runs.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         (&self.spec, self.fingerprint) == (&other.spec, other.fingerprint)
+    }
+
+    /// Whether a task with this fingerprint differs at most in `follower_env`.
+    pub(crate) fn suits_leader(&self, fingerprint: u64) -> bool {
+        (self.fingerprint ^ fingerprint).trailing_zeros() >= FOLLOWER_BIT
     }
 
     pub(crate) fn has_once(&self) -> bool {
@@ -125,18 +132,21 @@ impl<'a> Renderer<'a> {
                 owner: None,
             });
         }
+        let follower_env = variables("follower_env", &definition.follower_env, &self.context)
+            .map_err(|why| in_plan(id, &why))?;
         let once = self.fill(id, definition, &mut spec).map_err(|why| in_plan(id, &why))?;
         watched.extend(self.installation.redirections().cloned());
-        let fingerprint = super::upkeep::fingerprint(&serde_json::json!([spec.argv, spec.env, watched]));
-
+        let mut fingerprint = super::upkeep::fingerprint(&serde_json::json!([spec.argv, spec.env, watched]));
+        if !follower_env.is_empty() {
+            fingerprint |= super::upkeep::fingerprint(&serde_json::json!(follower_env)) << FOLLOWER_BIT;
+            spec.env.extend(follower_env);
+        }
         Ok(Rendered { spec, disk_bytes: self.release.shapes[&id.kind].disk_bytes, fingerprint, once })
     }
 
     /// Sets everything but the files, and returns `once`.
     fn fill(&mut self, id: &PodId, definition: &PodType, spec: &mut TaskSpec) -> Result<Vec<String>, String> {
-        for (name, template) in &definition.env {
-            spec.env.extend(optional("env", template, &self.context)?.map(|value| (name.clone(), value)));
-        }
+        spec.env.extend(variables("env", &definition.env, &self.context)?);
         // Those who may only view a task can read the rest.
         self.context.as_object_mut().map(|context| context.remove("secret"));
         let (context, shape, name) = (&self.context, &self.release.shapes[&id.kind], &self.installation.name);
@@ -238,6 +248,18 @@ fn in_plan(id: &PodId, why: &str) -> String {
 fn optional(key: &str, template: &str, context: &Value) -> Result<Option<String>, String> {
     let is_section = template.starts_with("{{#") || template.starts_with("{{^");
     Ok(Some(text(key, template, context)?).filter(|value| !(is_section && value.is_empty())))
+}
+
+fn variables(
+    key: &str,
+    templates: &BTreeMap<String, String>,
+    context: &Value,
+) -> Result<BTreeMap<String, String>, String> {
+    let mut all = BTreeMap::new();
+    for (name, template) in templates {
+        all.extend(optional(key, template, context)?.map(|value| (name.clone(), value)));
+    }
+    Ok(all)
 }
 
 fn arguments(key: &str, templates: &[Argument], context: &Value) -> Result<Vec<String>, String> {

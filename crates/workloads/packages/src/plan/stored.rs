@@ -25,9 +25,18 @@ impl<'de> Deserialize<'de> for Installation {
 }
 
 impl Installation {
+    /// Names a feature in use that earlier releases must not find in a record, and the cluster version that rules them out.
+    pub fn newest_feature(&self) -> Option<(&'static str, u32)> {
+        let mut types = self.releases.values().flat_map(|release| release.plan.pod.values());
+        match types.any(|it| !it.follower_env.is_empty()) {
+            true => Some(("plans with `follower_env`", proffer_types::level::V0_6)),
+            false => Some((self.unknown_to_0_4()?, proffer_types::level::V0_5)),
+        }
+    }
+
     /// Names a feature in use that release 0.4 must not find in a record. It fails to start on a plan with an unknown key, and
     /// would forget a hand-over while keeping the order to delete the volume.
-    pub fn unknown_to_0_4(&self) -> Option<&'static str> {
+    pub(crate) fn unknown_to_0_4(&self) -> Option<&'static str> {
         let mut types = self.releases.values().flat_map(|release| release.plan.pod.values());
         let hooks = [HookKind::BeforeReplace, HookKind::BeforeSwitchover];
         if types.any(|it| it.shared_log.is_some() || hooks.iter().any(|hook| it.hook(*hook).is_some())) {

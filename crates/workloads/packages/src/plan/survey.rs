@@ -190,6 +190,12 @@ impl<'a> Survey<'a> {
         ready.min_by_key(|task| self.hook(id, HookKind::AfterRemove, task).1.is_none())
     }
 
+    /// Whether a task was launched with these arguments, variables and watched files. A leader does not need `follower_env`.
+    pub(crate) fn is_up_to_date(&self, task: &TaskName, rendered: &Rendered) -> bool {
+        task.fingerprint == rendered.fingerprint
+            || (rendered.suits_leader(task.fingerprint) && self.leader(&task.pod.kind) == Some((task, true)))
+    }
+
     pub(crate) fn drift(&self, id: &PodId, pod: &Pod) -> Drift {
         let (target, task) = (self.installation.target, self.task(id));
         if pod.place.is_none() && pod.release != target {
@@ -202,7 +208,7 @@ impl<'a> Survey<'a> {
             Err(_) if !pod.runs() => return Drift::Restart,
             Err(why) => return Drift::Broken(why),
         };
-        if task.is_some_and(|(name, _)| name.fingerprint != new.fingerprint) {
+        if task.is_some_and(|(name, _)| !self.is_up_to_date(name, &new)) {
             Drift::Restart
         } else if pod.release == target {
             Drift::None
@@ -258,7 +264,7 @@ impl<'a> Survey<'a> {
                 && installation.definition(&task.pod).0.synchronous
                 && self
                     .render(&task.pod, installation.pods[&task.pod].release)
-                    .is_ok_and(|it| it.fingerprint == task.fingerprint)
+                    .is_ok_and(|it| self.is_up_to_date(task, &it))
         };
         installation.pods[id].data == Data::Stale
             && self.can_rejoin(id)

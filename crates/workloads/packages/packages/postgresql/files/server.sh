@@ -17,10 +17,13 @@ password=$PGPASSWORD
 unset PGPASSWORD
 
 hosts= ports= standbys= count=0
-for entry in $SERVERS; do
+for name in $SERVERS; do
+    [ "$name" = "$POD_NAME" ] || standbys+=,\"proffer-$name\" count=$((count + 1))
+done
+# In a primary these may be outdated.
+for entry in $ADDRESSES; do
     IFS=, read -r name host port <<< "$entry"
-    [ "$name" = "$POD_NAME" ] && continue
-    hosts+=,$host ports+=,$port standbys+=,\"proffer-$name\" count=$((count + 1))
+    [ "$name" = "$POD_NAME" ] || hosts+=,$host ports+=,$port
 done
 primary="host=${hosts#,} port=${ports#,} user=$role dbname=postgres passfile=$run/pgpass target_session_attrs=primary"
 primary+=" connect_timeout=3 keepalives_idle=5 keepalives_interval=2 keepalives_count=3 tcp_user_timeout=11000"

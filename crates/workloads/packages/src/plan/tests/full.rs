@@ -7,6 +7,7 @@ use super::WEB;
 use super::cluster::Cluster;
 use super::copies::{CHECKED, pair};
 use super::failover_histories::FAILOVER;
+use super::upkeep::move_pod;
 use crate::plan::Verb;
 use crate::plan::records::{PodData, Status};
 
@@ -46,6 +47,37 @@ fn a_full_leader_keeps_running_without_a_fit_follower() {
         make_unfit(&mut cluster, second);
         assert_eq!(cluster.set_full(first, true).run().took(&["lead", "kill"]), [""; 0], "{case}");
         assert!(cluster.pod("db-0").cannot_write.is_some(), "{case}");
+    }
+}
+
+#[test]
+fn a_full_leader_moves_although_its_follower_cannot_catch_up() {
+    let (mut cluster, [first, _]) = failover_pair();
+    cluster.join(3);
+    cluster.crash("db-1").failing.insert("follow");
+    cluster.run().set_full(first, true).run().took(&[]);
+    assert!(cluster.detail().summary.waiting.unwrap().contains("no room to write"));
+    cluster.masters.volumes.get_mut("services/log/db-0").unwrap().moving = true;
+    assert_eq!(cluster.run().took(&["kill", "lead"]), ["kill db-0"]);
+    assert!(!format!("{:?}", cluster.detail()).contains("accept-data-loss"));
+    cluster.failing.clear();
+    cluster.set_full(first, false).end_move("services/log/db-0", AgentId(3));
+    assert_eq!(cluster.run().took(&["lead"]), ["lead db-0"]);
+    assert_eq!(cluster.detail().summary.status, Status::Running);
+}
+
+#[test]
+fn a_followers_move_restarts_the_leader_only_if_that_uses_its_address() {
+    for (table, restarts) in [("env", true), ("follower_env", false)] {
+        let peers = "{ PEERS = '{{#pods.db}}{{host}} {{/pods.db}}' }";
+        let mut cluster = pair(&format!("{CHECKED}\n{FAILOVER}\n{table} = {peers}"));
+        cluster.join(3);
+        let (leader, before) =
+            (cluster.task("db-0").0.clone(), cluster.task("db-1").1.spec.env["PEERS"].clone());
+        move_pod(&mut cluster, "db-1", 3);
+        assert_eq!(*cluster.task("db-0").0 != leader, restarts);
+        assert_eq!(cluster.detail().summary.status, Status::Running);
+        assert_ne!(cluster.order("db-1", Verb::Promote).task("db-0").1.spec.env["PEERS"], before);
     }
 }
 

@@ -9,7 +9,7 @@ use super::disruptions::ring;
 use super::{LOG, WEB, package};
 use crate::plan::{Installation, Release};
 
-fn move_pod<'a>(cluster: &'a mut Cluster, pod: &str, to: u64) -> &'a mut Cluster {
+pub(super) fn move_pod<'a>(cluster: &'a mut Cluster, pod: &str, to: u64) -> &'a mut Cluster {
     let name = format!("services/log/{pod}");
     cluster.masters.volumes.get_mut(&name).unwrap().moving = true;
     cluster.run().end_move(&name, AgentId(to));
