@@ -10,6 +10,11 @@ use crate::operator::{OPERATE, Operator};
 use crate::site::site;
 
 const ARCHIVE: &[u8] = include_bytes!("../../../../tests/data/0bb04bf/secured.tar.gz");
+const RESTORE: &str = "systemctl kill proffer-master
+    find /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete
+    sed -i 's/^id = 1$/id = 2/' /etc/proffer/master.toml
+    proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key
+    systemctl start proffer-master";
 const MACHINE: &str = "released";
 const UNPACK: &str = "tar -C / --numeric-owner --xattrs --xattrs-include='*' -xzf secured.tar.gz
 # An agent removes images that were not used for a week.
@@ -129,14 +134,7 @@ fn installations_and_volumes_of_ffd024bd_open() {
     you.on(MACHINE, "proffer package pod kept promote main 1 --accept-data-loss");
     continues("kept");
 
-    you.on(
-        MACHINE,
-        "systemctl kill proffer-master
-         find /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete
-         sed -i 's/^id = 1$/id = 2/' /etc/proffer/master.toml
-         proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key
-         systemctl start proffer-master",
-    );
+    you.on(MACHINE, RESTORE);
     you.until(MACHINE, "proffer package show live -o json", |it| it["needs_decision"] == true);
     you.on(MACHINE, "proffer package pod live promote main 1 --accept-data-loss");
     continues("live");
@@ -189,14 +187,7 @@ fn jobs_networks_devices_and_projects_of_0_4_0_open() {
     };
     continues(2, "SUCCESS");
 
-    you.on(
-        MACHINE,
-        "systemctl kill proffer-master
-         find /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete
-         sed -i 's/^id = 1$/id = 2/' /etc/proffer/master.toml
-         proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key
-         systemctl start proffer-master",
-    );
+    you.on(MACHINE, RESTORE);
     // A restore fails the runs that were active.
     continues(3, "FAILED");
 
@@ -299,14 +290,7 @@ fn projects_queues_settings_and_pairs_of_0_5_0_open() {
     }
     is_whole();
 
-    you.on(
-        MACHINE,
-        "systemctl kill proffer-master
-         find /var/lib/proffer/master /var/lib/proffer/master-keys -mindepth 1 -delete
-         sed -i 's/^id = 1$/id = 2/' /etc/proffer/master.toml
-         proffer admin snapshot restore proffer.backup --recovery-key-file recovery.key
-         systemctl start proffer-master",
-    );
+    you.on(MACHINE, RESTORE);
     // Nobody knows what has happened since the backup, so its runs and its rollout end.
     shows("job runs eng.array", &json!({"runs": [{"status": "FAILED"}]}));
     shows("agent list", &json!({"agents": [{"connected": true}, {"connected": true}]}));
