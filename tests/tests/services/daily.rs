@@ -36,10 +36,10 @@ impl Desk {
         let own = [
             "--secure",
             &format!("--port={port}"),
-            "--agents=1",
             "--agent-flag=--resources=cpus:4;mem:4GiB;disk:4GiB;ports:[31000-31500]",
         ];
-        let mut dev = Dev::start(dir.path(), &[&own, flags].concat()).await;
+        let agents = (!flags.iter().any(|it| it.starts_with("--agents="))).then_some("--agents=1");
+        let mut dev = Dev::start(dir.path(), &[&own, agents.as_slice(), flags].concat()).await;
         let line = dev.lines.next_line().await.expect("text").expect("the administrator's token");
         let desk = Self { dev, dir, port, registry, layer };
         desk.write(

@@ -220,7 +220,10 @@ impl<'a> Mover<'a> {
         };
         let unfit =
             |why: &str| refusal(format!("the new agent {why}")).next("choose another one, or add --force");
-        if let Some(why) = answer["objection"].as_str() {
+        if let Some(why) = answer["missing"][0].as_str() {
+            return Err(refusal(format!("its task would not start again, because {why}"))
+                .next("--force moves it regardless"));
+        } else if let Some(why) = answer["objection"].as_str() {
             return Err(unfit(why));
         }
         for image in answer["images"].as_array().into_iter().flatten().filter_map(|it| it.as_str()) {

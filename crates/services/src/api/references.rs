@@ -60,6 +60,14 @@ impl Workload {
         Self { name: format!("job {}", definition.job.id), ..workload }
     }
 
+    pub(super) fn of_package(installation: &proffer_packages::plan::Installation) -> Self {
+        Self {
+            role: Role::new(&installation.role).unwrap_or_default(),
+            tasks: installation.samples().unwrap_or_default().into_iter().map(|(_, task)| task).collect(),
+            ..Self::default()
+        }
+    }
+
     /// As `ROLE/NAME`.
     pub(super) fn secrets(&self) -> BTreeSet<String> {
         let all = self.tasks.iter().flat_map(|it| it.container.all_secrets());

@@ -87,10 +87,8 @@ async fn secrets(call: &Call) -> Result<Vec<User>, Fault> {
             .map(|(role, name)| format!("{role}/{name}"))
             .collect()
     };
-    let mut all = users(call, of_spec, |package| {
-        let tasks = package.samples().unwrap_or_default().into_iter().map(|(_, task)| task).collect();
-        Workload { tasks, ..Workload::default() }.secrets().into_iter().collect()
-    });
+    let mut all =
+        users(call, of_spec, |package| Workload::of_package(package).secrets().into_iter().collect());
     let settings = call.services.jobs.admin.settings().await.map_err(|why| Fault::new(503, why))?;
     for row in settings.into_iter().filter(|it| it.name == Name::EdgeCertificate.name()) {
         let setting = Setting { set: row.set, imported: row.imported };

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::access::Access;
 use super::call::{Call, Kind};
 use super::fault::{Fault, Reply, ok};
+use super::references::{self, Workload};
 use crate::View;
 
 pub(super) fn records(view: &View, service: &Service) -> Vec<status::Volume> {
@@ -173,7 +174,7 @@ pub(super) async fn route(call: &Call, id: &PathId) -> Reply {
     ok(&json!({"volumes": Vec::from_iter(wiping)}))
 }
 
-/// Says why the service or package that uses `volume` may not run on `agent`, or null, and which images it needs.
+/// Says why the service or package that uses `volume` may not run on `agent`, or null, which images it needs, and what the cluster lacks for it.
 pub(super) async fn check_move(call: &Call) -> Reply {
     call.only("GET")?;
     let volume = call.parameter("volume").unwrap_or_default();
@@ -185,33 +186,42 @@ pub(super) async fn check_move(call: &Call) -> Reply {
     let agent = call.parameter("agent").and_then(|text| cluster.agent(AgentId::parse(text).ok()?.1));
     let agent = agent.ok_or_else(|| Fault::new(404, "`agent` must be the full id of an agent"))?;
     let packages = call.services.packages.snapshot();
-    let (objection, images) = match packages.installations.values().find(|it| it.role == role) {
+    let (objection, images, users) = match packages.installations.values().find(|it| it.role == role) {
         Some(owner) => {
             let survey = Survey::new(owner, &packages.actual, call.now);
-            (survey.objection_to_move(volume, agent), survey.images_for(volume))
+            (
+                survey.objection_to_move(volume, agent),
+                survey.images_for(volume),
+                vec![Workload::of_package(owner)],
+            )
         }
         None => {
             let (view, jobs) = (&call.view, call.services.jobs.snapshots.borrow().clone());
             let group = groups(call, &jobs.jobs)
                 .into_iter()
                 .find(|it| it.volumes(&view.desired, &view.actual).contains_key(volume));
-            if let Some(group) = group {
-                let why = group
-                    .shortage(&agent.free)
-                    .or_else(|| group.members().find_map(|spec| objection(view, spec, 0, agent)));
-                return ok(
-                    &json!({"objection": why, "images": BTreeSet::from_iter(group.members().flat_map(images))}),
-                );
-            }
-            let found = Claim::owner(name).and_then(|(id, number)| {
-                let spec =
-                    call.view.desired.tree().get(&id).map(|it| &it.spec).filter(|it| it.role() == role)?;
-                Some((objection(&call.view, spec, number, agent), images(spec)))
+            let resident = Claim::owner(name).and_then(|(id, number)| {
+                Some((
+                    view.desired.tree().get(&id).map(|it| &it.spec).filter(|it| it.role() == role)?,
+                    number,
+                ))
             });
-            found.unwrap_or_default()
+            let specs = match &group {
+                Some(group) => Vec::from_iter(group.members().map(|spec| (spec, 0))),
+                None => Vec::from_iter(resident),
+            };
+            let why = (group.as_ref().and_then(|it| it.shortage(&agent.free)))
+                .or_else(|| specs.iter().find_map(|(spec, number)| objection(view, spec, *number, agent)));
+            let running = specs.iter().filter(|(spec, _)| view.actual.instances(spec.id()).next().is_some());
+            (
+                why,
+                specs.iter().flat_map(|(spec, _)| images(spec)).collect(),
+                running.map(|(spec, _)| Workload::of(spec)).collect(),
+            )
         }
     };
-    ok(&json!({"objection": objection, "images": images}))
+    let missing = Box::pin(references::missing(call, &users)).await?.concat();
+    ok(&json!({"objection": objection, "images": BTreeSet::from_iter(images), "missing": missing}))
 }
 
 /// The workloads that share volumes, in the roles that the caller may change.

@@ -144,3 +144,22 @@ async fn a_private_image_keeps_its_volume() {
     );
     desk.says("proffer service add compose.yaml --dry-run", 2, "no secret eng/typo").await;
 }
+
+#[tokio::test]
+async fn a_move_stops_no_instance_whose_secret_is_missing() {
+    let Some(desk) = Desk::start("a_move_stops_no_instance_whose_secret_is_missing", &["--agents=2"]).await
+    else {
+        return;
+    };
+    let db = json!({
+        "id": "/eng/db", "cmd": "exec sleep 3600", "env": {"PW": {"secret": "pw"}}, "secrets": {"pw": {"source": "pw"}},
+        "container": {"type": "MESOS", "volumes": [{"containerPath": "data", "persistent": {"size": 16}}]},
+    });
+    desk.write("db.json", &db.to_string());
+    desk.ok("echo 1 | proffer secret put eng/pw; proffer service add db.json --wait; proffer secret delete eng/pw").await;
+    let tasks = desk.ok("proffer -q ps").await;
+    let moves =
+        "for to in $(proffer -q agent list); do proffer volume move eng/eng_db.0.data --to $to || exit; done";
+    desk.says(moves, 6, "no secret eng/pw").await;
+    assert_eq!(desk.ok("proffer -q ps").await, tasks);
+}
