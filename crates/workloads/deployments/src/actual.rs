@@ -45,7 +45,7 @@ pub struct Actual {
     needs: Arc<BTreeMap<(PathId, Version), Vec<Requirement>>>,
     /// For each configuration, the agent of the last instance that has run and ended, possibly between two plans.
     pub(crate) last_ran: Arc<BTreeMap<(PathId, Version), AgentId>>,
-    /// What the masters report of quota for services that wait. Only explanations use it.
+    /// What the masters report of quota for services that wait.
     pub obstacles: Arc<BTreeMap<PathId, crate::Obstacle>>,
     /// The notes of the [`Autoscaler`](crate::Autoscaler). Only explanations use them.
     pub scaling: Arc<BTreeMap<PathId, String>>,
@@ -55,6 +55,8 @@ pub struct Actual {
     pub(crate) steady_since_ms: Arc<BTreeMap<AgentId, u64>>,
     /// When instances that share an agent are next examined.
     pub(crate) next_search_ms: u64,
+    /// The result of the last such search.
+    pub(crate) cramped: Arc<BTreeMap<PathId, crate::Want>>,
     entropy: u128,
 }
 
@@ -186,6 +188,7 @@ impl Actual {
             self.steady_since_ms = Arc::new(steady().map(since).collect());
         }
         self.next_search_ms = plan.next_search_ms;
+        self.cramped.clone_from(&plan.cramped);
         self.chores.clone_from(&plan.chores);
         self.sharing.clone_from(&plan.sharing);
         let mut before = std::mem::take(&mut self.waiting);

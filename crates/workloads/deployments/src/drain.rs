@@ -3,27 +3,33 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proffer_cluster::DrainStage;
+use proffer_marathon::status::Cause;
 
 use crate::assess::{Assessment, Member};
 use crate::{Actual, AgentId, Desired, InstanceId};
+
+/// How long a successor waits for its role's limit. The role's jobs are displaced for it meanwhile.
+const LIMIT_MS: u64 = 60_000;
 
 /// For each draining agent: its instances, or `None` if one of them has a reason to wait.
 #[derive(Default)]
 pub(crate) struct Drains(BTreeMap<AgentId, Option<Vec<InstanceId>>>);
 
 impl Drains {
-    pub(crate) fn add(&mut self, service: &Assessment) {
+    pub(crate) fn add(&mut self, service: &mut Assessment) {
+        let is_limited = service.limited_since().is_some_and(|it| service.is_due(it + LIMIT_MS));
         let leaving = || service.members.iter().filter(|it| it.draining);
         for agent in BTreeSet::from_iter(leaving().map(|it| it.instance.agent)) {
             let here = || leaving().filter(|it| it.instance.agent == agent);
             let entry = self.0.entry(agent).or_insert_with(|| Some(Vec::new()));
+            let is_calm = service.victims.is_empty() && service.is_whole_outside(agent);
             match entry {
-                Some(all)
-                    if service.victims.is_empty()
-                        && here().all(|it| service.is_stranded(it))
-                        && service.is_whole_outside(agent) =>
-                {
+                Some(all) if is_calm && here().all(|it| service.is_stranded(it)) => {
                     all.extend(here().map(|it| it.instance.id.clone()));
+                }
+                // Each stop makes room for one successor, so the others keep serving.
+                Some(all) if is_calm && is_limited && here().all(|it| !it.ending) => {
+                    all.extend(here().min_by_key(|it| it.fitness).map(|it| it.instance.id.clone()));
                 }
                 _ => *entry = None,
             }
@@ -55,6 +61,13 @@ impl Assessment<'_> {
                         .agents()
                         .any(|it| it.id != instance.agent && want.allows(it.id) && fit.could_use(it))
                 }))
+    }
+
+    /// Since when the successor of a draining instance has waited, if its role's limit is the cause.
+    fn limited_since(&self) -> Option<u64> {
+        self.actual.obstacles.get(self.id).filter(|it| it.cause == Cause::Limit)?;
+        self.members.iter().find(|it| it.draining)?;
+        Some(self.actual.waiting.get(&self.wants.first()?.key())?.since_ms)
     }
 
     /// Whether all replicas that are not on `agent` serve.

@@ -38,7 +38,7 @@ pub struct Want {
     pub(crate) affinity: Affinity,
     /// The last instance does not join all others on one agent, because other work may free room elsewhere.
     pub(crate) seeks_second_host: bool,
-    /// It only improves the spread, so no room is held or made for it.
+    /// It only improves the spread, so no task is stopped for it.
     pub(crate) is_optional: bool,
 }
 
@@ -121,6 +121,8 @@ pub struct Plan {
     /// When to plan again if nothing happens.
     pub wake_ms: Option<u64>,
     pub(crate) next_search_ms: u64,
+    /// The successors that would spread a service again if they had room.
+    pub(crate) cramped: Arc<BTreeMap<PathId, Want>>,
     /// Which services share host directories, for explanations.
     pub sharing: Arc<Sharing>,
 }
@@ -148,12 +150,13 @@ pub fn plan(desired: &Desired, actual: &Actual, now: u64) -> Plan {
     for id in desired.tree.services().keys().chain(removed) {
         let mut service = assess_with(&planner.plan.sharing, desired, actual, id, now);
         search.visit(&mut service);
-        drains.add(&service);
+        drains.add(&mut service);
         planner.storage(&service, idle.get(id).map_or(&[], Vec::as_slice));
         dependencies.add(&service);
         planner.service(service);
     }
     planner.plan.next_search_ms = search.next_ms(actual, now);
+    planner.plan.cramped = Arc::new(search.cramped);
     planner.next = planner.next.kill(&drains.due(desired, actual));
     planner.next.store_host_names(actual);
     dependencies.unblock(desired, &mut planner.next);

@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proffer_cluster::{AgentState, Fit};
-use proffer_marathon::{Service, labels};
+use proffer_cluster::{AgentState, Fit, Pools};
+use proffer_marathon::{PathId, Service, labels};
 use serde::{Deserialize, Serialize};
 
 use crate::assess::{Assessment, Member, Mode, is_replaced_early};
@@ -53,6 +53,8 @@ pub(crate) fn is_steady(agent: &Agent) -> bool {
 pub(crate) struct Search {
     targets: BTreeSet<AgentId>,
     pairs: usize,
+    /// The moves that are due, but lack room. Jobs would take all that becomes free unless it is held.
+    pub(crate) cramped: BTreeMap<PathId, Want>,
 }
 
 impl Search {
@@ -62,15 +64,18 @@ impl Search {
         let Some(target) = service.target.filter(|it| it.rebalances() && service.is_crowded()) else {
             return;
         };
+        self.cramped.extend(actual.cramped.get(service.id).map(|it| (service.id.clone(), it.clone())));
         if !service.is_due(actual.next_search_ms) {
             return;
         }
         self.pairs += actual.cluster.agents.len();
-        match service.best_move(target, None) {
-            Some(next) if !service.is_due(next.at_ms) => {}
+        match service.best_move(target, None, |it| &it.free).filter(|it| service.is_due(it.at_ms)) {
             Some(next) if self.targets.insert(next.to) => service.moving = Some(next),
             Some(_) => _ = service.is_due(now + SEARCH_PERIOD_MS),
-            None => {}
+            None => {
+                self.cramped.remove(service.id);
+                self.cramped.extend(service.cramped_successor(target).map(|it| (service.id.clone(), it)));
+            }
         }
     }
 
@@ -119,8 +124,32 @@ impl<'a> Assessment<'a> {
         Want { placed: staying.map(|it| it.agent).collect(), is_optional: true, ..Want::new(target, 1) }
     }
 
+    /// The successor in a move that would be due if there were room. Only the masters know where jobs will end, so it allows
+    /// all agents that are as good as the best.
+    fn cramped_successor(&mut self, target: &Arc<Service>) -> Option<Want> {
+        let next = self.best_move(target, None, |it| &it.total).filter(|it| self.is_due(it.at_ms))?;
+        let spread = Spread::new(&self.successor(target, None), &self.actual.cluster);
+        let best = spread.load(self.actual.agent(next.to)?);
+        let alike = self
+            .actual
+            .agents()
+            .filter(|it| spread.load(it) == best && self.opens_at(target, it.id) <= self.now);
+        Some(Want { only: Some(alike.map(|it| it.id).collect()), ..self.successor(target, next.old) })
+    }
+
+    /// From when an instance may move to an agent.
+    fn opens_at(&self, target: &Arc<Service>, to: AgentId) -> u64 {
+        let steady_ms = self.actual.steady_since_ms.get(&to).unwrap_or(&self.now) + STEADY_MS;
+        steady_ms.max(self.desired.unfit_until_ms(target, to))
+    }
+
     /// The next move, with the time from which it is due. With `only`, no other is considered.
-    fn best_move(&self, target: &Arc<Service>, only: Option<Move>) -> Option<Move> {
+    fn best_move(
+        &self,
+        target: &Arc<Service>,
+        only: Option<Move>,
+        room: fn(&Agent) -> &Pools,
+    ) -> Option<Move> {
         let (actual, now) = (self.actual, self.now);
         let spread = Spread::new(&self.successor(target, None), &actual.cluster);
         let mut oldest: BTreeMap<AgentId, (u64, u128)> = BTreeMap::new();
@@ -140,7 +169,7 @@ impl<'a> Assessment<'a> {
                 && spread.load(it).1 + 1 < most
                 && is_steady(it)
                 && it.maintenance_ms.is_none_or(|at| at > now + MAINTENANCE_MS)
-                && any.lacks(it, &it.free).is_empty()
+                && any.lacks(it, room(it)).is_empty()
         }));
         let failed = self.moving.filter(|it| it.old.is_none());
         let paused_ms = failed.map_or(0, |it| {
@@ -158,8 +187,7 @@ impl<'a> Assessment<'a> {
             let want = self.successor(target, Some(old));
             let fit = want.fit(actual);
             let rank = |to: &&Agent| {
-                let steady_ms = actual.steady_since_ms.get(&to.id).unwrap_or(&now) + STEADY_MS;
-                let due_ms = earliest_ms.max(steady_ms).max(self.desired.unfit_until_ms(target, to.id));
+                let due_ms = earliest_ms.max(self.opens_at(target, to.id));
                 (due_ms, failed.is_some_and(|it| it.to == to.id), spread.load(to), to.id)
             };
             let found = better.filter(|to| fit.violations(to).is_empty()).map(rank).min();
@@ -183,7 +211,9 @@ impl<'a> Assessment<'a> {
         let arrived =
             self.present().filter(|it| it.instance.agent == to).map(|it| it.instance.changed_ms()).max();
         if is_valid && self.present().count() == size {
-            if !self.is_due(at_ms + LAUNCH_MS) && self.best_move(target, Some(running)).is_some() {
+            if !self.is_due(at_ms + LAUNCH_MS)
+                && self.best_move(target, Some(running), |it| &it.free).is_some()
+            {
                 self.wants.push(Want { only: Some([to].into()), ..self.successor(target, Some(old)) });
                 return true;
             }
@@ -208,9 +238,12 @@ impl<'a> Assessment<'a> {
     /// Tells users of the running move, or of the next one.
     pub(crate) fn move_note(&self) -> Option<String> {
         let (target, cluster) = (self.target?, &self.actual.cluster);
+        let is_cramped = self.actual.cramped.contains_key(self.id);
         let next = match self.moving {
             Some(running) if self.is_moving() => running,
-            _ => self.is_crowded().then(|| self.best_move(target, None))??,
+            _ => self.is_crowded().then(|| {
+                self.best_move(target, None, if is_cramped { |it| &it.total } else { |it| &it.free })
+            })??,
         };
         let from = self.present().find(|it| Some(it.instance.id.uuid) == next.old)?.instance.agent;
         let (count, from, to) =
@@ -225,6 +258,7 @@ impl<'a> Assessment<'a> {
             _ if self.is_moving() => {
                 format!("To spread them, one is moving to {to}, and stops once its successor is good")
             }
+            _ if is_cramped => format!("To spread them, one waits for room on {to}"),
             Some(failed) => format!(
                 "A move to {} was given up: a further instance found no room there or in its role's limit, failed, or was \
                  interrupted. The next attempt to spread them is at {at} UTC",

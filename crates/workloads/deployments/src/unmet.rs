@@ -57,7 +57,9 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
     };
     // An update gives its additional room back, so it need not wait for its role's turn either.
     let purpose = |want: &Want| {
-        if is_lost(want)
+        if want.is_optional {
+            Purpose::Service
+        } else if is_lost(want)
             || want.placed.len() < want.others.len()
             || (want.crowded().is_some() && !want.others.is_empty())
         {
@@ -66,11 +68,9 @@ pub fn requests(plan: &Plan, actual: &Actual) -> Requests {
             Purpose::Service
         }
     };
-    let mut wants = Vec::from_iter(
-        plan.wants.iter().map(|it| (it, true)).chain(plan.delayed.iter().map(|it| (it, false))),
-    );
-    wants.retain(|(want, _)| !want.is_optional);
-    wants.sort_by_key(|(want, _)| purpose(want));
+    let later = plan.delayed.iter().chain(plan.cramped.values()).map(|it| (it, false));
+    let mut wants = Vec::from_iter(plan.wants.iter().map(|it| (it, !it.is_optional)).chain(later));
+    wants.sort_by_key(|(want, _)| (purpose(want), want.is_optional));
     let most = (PAIRS_MAX / actual.cluster.agents.len().max(1)).clamp(1, HELD_MAX);
     for (want, is_due) in wants {
         let role = want.own_role().and_then(|role| proffer_types::Role::new(role).ok());

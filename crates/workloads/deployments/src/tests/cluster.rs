@@ -70,6 +70,8 @@ pub(super) struct Cluster {
     pub random: u128,
     /// False to launch as release 0.5 did.
     pub names_hosts: bool,
+    /// The role's limit, in tasks.
+    pub limit: usize,
 }
 
 pub(super) fn agent(number: u64, cpus: u64, role: &str) -> Agent {
@@ -99,6 +101,7 @@ impl Cluster {
             events: 0,
             fail_over_at: None,
             names_hosts: true,
+            limit: usize::MAX,
             random: u128::from(seed) << 64,
         };
         agents.into_iter().for_each(|agent| cluster.masters.join(agent));
@@ -269,7 +272,11 @@ impl Cluster {
                 });
             }
         }
-        let mut launches = place(&plan.wants, &offers, &mut self.actual, self.now);
+        let mut wants = plan.wants.clone();
+        for want in &mut wants {
+            want.count = self.limit.saturating_sub(self.tasks.len()).min(want.count as usize) as u32;
+        }
+        let mut launches = place(&wants, &offers, &mut self.actual, self.now);
         for launch in &mut launches {
             let host_name = match self.names_hosts {
                 true => launch.name_host(&self.desired, &mut self.actual),

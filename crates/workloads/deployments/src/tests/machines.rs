@@ -2,7 +2,7 @@
 
 use proffer_cluster::{Defaults, DrainStage};
 use proffer_marathon::labels::{PINNED, REBALANCE};
-use proffer_marathon::status::Status;
+use proffer_marathon::status::{Cause, Status};
 use serde_json::{Value, json};
 
 use super::cluster::{Cluster, agent};
@@ -131,9 +131,25 @@ fn a_move_makes_no_room_for_itself_and_gives_up_without_offers() {
     let desired = plan(&desired, &actual, now + 10 * MINUTE).desired.unwrap();
     let [moving, late] = [10, 11].map(|minutes| plan(&desired, &actual, now + minutes * MINUTE));
     let asked = requests(&moving, &actual);
-    assert!(
-        moving.wants.len() == 1 && asked.needs.is_empty() && asked.queues.is_empty() && late.wants.is_empty()
+    assert!(moving.wants.len() == 1 && asked.needs.is_empty() && late.wants.is_empty());
+}
+
+#[test]
+fn room_is_held_for_a_move_to_full_agents() {
+    let mut cluster = crowded(Defaults::V0_6, "v1", json!({}));
+    let filler = |instances| app("/b", "v1", instances, json!({"cpus": 16}));
+    cluster.deploy(filler(2));
+    cluster.wait(11 * MINUTE);
+    let asked = requests(&cluster.plan, &cluster.actual);
+    let held = Vec::from_iter(asked.queues.values().flatten().flat_map(|it| &it.demand.shapes));
+    assert_eq!(
+        Vec::from_iter(held.iter().map(|it| (it.count, it.avoid.clone()))),
+        [(1, [AgentId(2)].into())]
     );
+    assert!(asked.needs.is_empty() && cluster.why("/a").message.contains("waits for room on n0"));
+    cluster.deploy(filler(0));
+    cluster.wait(5 * MINUTE);
+    assert!(cluster.spread() == [2, 2, 2] && requests(&cluster.plan, &cluster.actual).queues.is_empty());
 }
 
 /// Once the faults end, the instances become evenly spread, and then stay where they are.
@@ -206,6 +222,27 @@ fn a_drain_stops_what_nothing_can_replace_last() {
     cluster.agent(0).draining = false;
     cluster.cycle();
     assert_eq!(cluster.spread(), [3, 1]);
+}
+
+#[test]
+fn a_drain_replaces_the_instances_of_a_role_at_its_limit_one_by_one() {
+    let mut cluster = Cluster { limit: 4, ..Cluster::new(2, 8) };
+    cluster.deploy(app("/a", "v1", 4, json!({})));
+    let limit = Obstacle { cause: Cause::Limit, message: String::new(), help: None };
+    cluster.actual.obstacles = std::sync::Arc::new([(path("/a"), limit)].into());
+    drain(&mut cluster, 0, DrainStage::Services);
+    cluster.wait(MINUTE - 1_000);
+    assert_eq!(cluster.spread(), [2, 2]);
+    for _ in 0..200 {
+        cluster.now += 1_000;
+        cluster.cycle();
+        cluster.step();
+        assert!(
+            cluster.tasks.values().filter(|it| it.status.state == State::Running && !it.kill_ordered).count()
+                >= 3
+        );
+    }
+    assert_eq!(cluster.spread(), [0, 4]);
 }
 
 #[test]
