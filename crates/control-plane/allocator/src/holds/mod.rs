@@ -252,6 +252,7 @@ impl Allocator {
             let position = self.holds.all.partition_point(|it| it.rank <= hold.rank);
             self.holds.is_stale |= position < self.holds.all.len();
             self.holds.all.insert(position, hold);
+            self.revisit_held();
             return true;
         }
         false
@@ -365,13 +366,18 @@ impl Allocator {
             {
                 self.release_room(Vec::from_iter(old.agents().chain(new.agents())));
             }
-            // A role within its guarantee passes held room while it sees other room, which may be gone now.
-            for at in new.places.keys().filter(|at| !self.ledger.is_empty() && self.open.contains(**at)) {
-                self.dirty.insert(*at);
-            }
             self.holds.all[position] = new;
         }
+        self.revisit_held();
         (self.holds.is_stale, self.holds.planned_ms) = (false, self.now_ms);
+    }
+
+    /// A role within its guarantee passes held room while it sees other room, which may be gone or held now.
+    fn revisit_held(&mut self) {
+        let held = self.holds.all.iter().filter(|_| !self.ledger.is_empty()).flat_map(|it| it.places.keys());
+        for at in held.filter(|at| self.open.contains(**at)) {
+            self.dirty.insert(*at);
+        }
     }
 
     pub(crate) fn on_served(&mut self, client: u32, tag: u64) {
