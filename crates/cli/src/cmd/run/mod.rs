@@ -113,6 +113,8 @@ struct Run<'a> {
     unreachable: BTreeMap<TaskId, Option<Instant>>,
     /// `None` if the user has not chosen a time. `Duration::MAX` means never.
     give_up_after: Option<Duration>,
+    /// The tasks whose output is no longer waited for.
+    given_up: tokio::sync::watch::Sender<BTreeSet<TaskId>>,
 }
 
 pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u8, Failure> {
@@ -202,6 +204,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
         lost_told: false,
         drop_told: false,
         unreachable: BTreeMap::new(),
+        given_up: Default::default(),
         give_up_after: args
             .give_up_after
             .as_deref()
@@ -631,6 +634,7 @@ impl Run<'_> {
             let (admin, task) = (admin.clone(), task.clone());
             self.pending.spawn(async move { Outcome::Typed(keyboard::pass(&admin, framework, &task).await) });
         }
+        let mut given_up = self.given_up.subscribe();
         self.pending.spawn(async move {
             let _both = readers.acquire_many_owned(2).await.expect("never closed");
             let stream = |stream: LogStream| {
@@ -645,8 +649,12 @@ impl Run<'_> {
                 };
                 copy(admin.clone(), request, printer.clone(), cut)
             };
-            let (stdout, stderr) = tokio::join!(stream(LogStream::Stdout), stream(LogStream::Stderr));
-            Outcome::Gathered(task, stdout.and(stderr))
+            let both = async { tokio::join!(stream(LogStream::Stdout), stream(LogStream::Stderr)) };
+            let result = tokio::select! {
+                (stdout, stderr) = both => stdout.and(stderr),
+                _ = given_up.wait_for(|all| all.contains(&task)) => Ok(()),
+            };
+            Outcome::Gathered(task, result)
         });
     }
 

@@ -50,6 +50,7 @@ impl Run<'_> {
                         ..Status::new(TaskState::Failed, Reason::AgentUnreachable, Source::Master)
                     },
                 );
+                self.given_up.send_modify(|all| _ = all.insert(task.clone()));
                 self.kill(task);
             } else {
                 self.unreachable.insert(task, Some(now + GIVE_UP));
