@@ -1,4 +1,6 @@
-//! `cargo xtask site`: the test of the reference site, for longer and with its targets.
+//! `cargo xtask site`: the test of the reference site, for longer and with its targets, or on emulated machines.
+
+mod emulated;
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -20,6 +22,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 0)]
     churn: u32,
     /// Run only the rounds of these kinds, separated by commas: `partition`, `power_cut`, `shutdown`, `full_disk` and so on.
+    /// With --vm: `upgrade`, `reboot`, `late_disk`, `full_disk` and `power_cut`.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
     /// Add a PostgreSQL pair, and inject faults on its machines instead. Needs `psql`.
@@ -31,11 +34,16 @@ pub(crate) struct Args {
     /// Test the programs in this directory instead of those that are built.
     #[arg(long, value_name = "DIR")]
     programs: Option<PathBuf>,
+    #[command(flatten)]
+    emulated: emulated::Options,
 }
 
 /// Returns whether every target was met.
 pub(crate) fn run(args: &Args) -> Result<bool> {
-    ensure!(nix::unistd::geteuid().is_root(), "the site's machines are namespaces: run this as root");
+    ensure!(nix::unistd::geteuid().is_root(), "the site's machines need namespaces: run this as root");
+    if args.emulated.vm {
+        return emulated::run(&args.emulated, args.only.as_deref());
+    }
     let mut command = Command::new(workspace::root().join("tests/isolate.sh"));
     if let Some(dir) = &args.programs {
         command.env(
