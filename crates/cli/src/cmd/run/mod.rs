@@ -15,8 +15,8 @@ use std::time::Duration;
 use indicatif::{ProgressBar, ProgressStyle};
 use proffer_client::rows::AgentRow;
 use proffer_client::{
-    Accepted, AdminClient, CallError, Ended, Event, EventStream, Handle, LogReader, LogRequest, LogStream,
-    Offer, Options, RefusedKind, Scheduler, Unavailability,
+    Accepted, CallError, Ended, Event, EventStream, Handle, Offer, Options, RefusedKind, Scheduler,
+    Unavailability,
 };
 use proffer_records::Volume;
 use proffer_records::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
@@ -32,13 +32,11 @@ use super::interactive::keyboard;
 use crate::args::RunArgs;
 use crate::fail::{Code, Failure};
 use crate::render::{Out, tell, text};
-use output::{Cut, Done, Printer, Sink};
+use output::{Done, Printer};
 use signals::Signals;
 
 /// Output streams that are read at once.
 const STREAMS_MAX: u32 = 32;
-/// How long to try to read a task's output while its agent is away.
-const OUTPUT_PATIENCE: Duration = Duration::from_secs(120);
 /// How long nothing may happen before the reason is printed.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How often to check whether the reason has changed.
@@ -607,7 +605,14 @@ impl Run<'_> {
             return;
         }
         let features = lacking.join(", ");
-        let what = format!("no agent can run it: none has the features that it needs ({features})");
+        let cause = agents.iter().find_map(|agent| {
+            proffer_types::legacy::agent::conditions(&agent.attributes)
+                .explain_missing(&agent.hostname, &lacking)
+        });
+        let what = format!(
+            "no agent can run it: none has the features that it needs ({features}){}",
+            cause.unwrap_or_default()
+        );
         let next =
             "`proffer agent show` lists an agent's features; agents with `--containerizer process` have few";
         self.fail(Failure::new(Code::NotStarted, what).next(next));
@@ -615,47 +620,6 @@ impl Run<'_> {
 
     fn can_run_on(&self, agent: &AgentRow) -> bool {
         self.spec.implied_needs().all(|need| agent.features.contains(need))
-    }
-
-    /// Copies a task's output to ours; complete when the task has ended.
-    fn gather(&mut self, task: TaskId) {
-        if self.detach {
-            return self.plan.gathered();
-        }
-        let framework = self.handle.identity().framework;
-        let admin = self.cluster.admin.clone().following(&self.handle);
-        let (printer, readers) = (self.printer.clone(), self.readers.clone());
-        let cut = match self.plan.total() {
-            1 if self.interactive => Cut::Keys,
-            1 => Cut::Bytes,
-            _ => Cut::Lines,
-        };
-        if self.interactive {
-            let (admin, task) = (admin.clone(), task.clone());
-            self.pending.spawn(async move { Outcome::Typed(keyboard::pass(&admin, framework, &task).await) });
-        }
-        let mut given_up = self.given_up.subscribe();
-        self.pending.spawn(async move {
-            let _both = readers.acquire_many_owned(2).await.expect("never closed");
-            let stream = |stream: LogStream| {
-                let task = task.clone();
-                let request = LogRequest {
-                    framework,
-                    task,
-                    stream,
-                    offset: 0,
-                    follow: true,
-                    patience: OUTPUT_PATIENCE,
-                };
-                copy(admin.clone(), request, printer.clone(), cut)
-            };
-            let both = async { tokio::join!(stream(LogStream::Stdout), stream(LogStream::Stderr)) };
-            let result = tokio::select! {
-                (stdout, stderr) = both => stdout.and(stderr),
-                _ = given_up.wait_for(|all| all.contains(&task)) => Ok(()),
-            };
-            Outcome::Gathered(task, result)
-        });
     }
 
     fn has_notice(&self) -> bool {
@@ -750,11 +714,6 @@ fn leaving(agent: &str, unavailability: Option<&Unavailability>) -> String {
         }
         None => format!("agent {agent} stays in service: its tasks keep running"),
     }
-}
-
-async fn copy(admin: AdminClient, request: LogRequest, printer: Printer, cut: Cut) -> Result<(), Failure> {
-    let stream = request.stream;
-    Sink::new(printer, stream, cut).copy(LogReader::new(admin, request)).await
 }
 
 /// Prints which tasks failed, and returns the exit code.

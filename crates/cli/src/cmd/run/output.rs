@@ -1,13 +1,19 @@
 //! Copies the output of tasks to our own stdout and stderr, line by line.
 
 use std::io::{ErrorKind, IsTerminal, Write};
+use std::time::Duration;
 
 use indicatif::ProgressBar;
-use proffer_client::{LogReader, LogStream};
+use proffer_client::{AdminClient, LogReader, LogRequest, LogStream};
+use proffer_types::TaskId;
 use tokio::sync::{mpsc, oneshot};
 
+use super::{Outcome, Run};
+use crate::cmd::interactive::keyboard;
 use crate::fail::{Code, Failure};
 
+/// How long to try to read a task's output while its agent is away.
+const OUTPUT_PATIENCE: Duration = Duration::from_secs(120);
 /// Pieces that are queued for a slow terminal or pipe.
 const PIECES_WAITING: usize = 64;
 /// A longer line is printed in parts.
@@ -203,6 +209,54 @@ impl Sink {
         }
         last
     }
+}
+
+impl Run<'_> {
+    /// Copies a task's output to ours; complete when the task has ended.
+    pub(super) fn gather(&mut self, task: TaskId) {
+        if self.detach {
+            return self.plan.gathered();
+        }
+        let framework = self.handle.identity().framework;
+        let admin = self.cluster.admin.clone().following(&self.handle);
+        let (printer, readers) = (self.printer.clone(), self.readers.clone());
+        let cut = match self.plan.total() {
+            1 if self.interactive => Cut::Keys,
+            1 => Cut::Bytes,
+            _ => Cut::Lines,
+        };
+        if self.interactive {
+            let (admin, task) = (admin.clone(), task.clone());
+            self.pending.spawn(async move { Outcome::Typed(keyboard::pass(&admin, framework, &task).await) });
+        }
+        let mut given_up = self.given_up.subscribe();
+        self.pending.spawn(async move {
+            let _both = readers.acquire_many_owned(2).await.expect("never closed");
+            let stream = |stream: LogStream| {
+                let task = task.clone();
+                let request = LogRequest {
+                    framework,
+                    task,
+                    stream,
+                    offset: 0,
+                    follow: true,
+                    patience: OUTPUT_PATIENCE,
+                };
+                copy(admin.clone(), request, printer.clone(), cut)
+            };
+            let both = async { tokio::join!(stream(LogStream::Stdout), stream(LogStream::Stderr)) };
+            let result = tokio::select! {
+                (stdout, stderr) = both => stdout.and(stderr),
+                _ = given_up.wait_for(|all| all.contains(&task)) => Ok(()),
+            };
+            Outcome::Gathered(task, result)
+        });
+    }
+}
+
+async fn copy(admin: AdminClient, request: LogRequest, printer: Printer, cut: Cut) -> Result<(), Failure> {
+    let stream = request.stream;
+    Sink::new(printer, stream, cut).copy(LogReader::new(admin, request)).await
 }
 
 #[cfg(test)]
