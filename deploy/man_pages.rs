@@ -1,10 +1,11 @@
 //! `man-pages DIR`: writes the man pages of all programs, and the completions of the daemons, below DIR, which stands
 //! for `/usr/share`. They are made from the definitions that `--help` prints. `cargo xtask dist` calls this.
 //!
-//! The completions of `proffer` itself know the cluster's tasks: `proffer completions` prints them.
+//! `man-pages completions SHELL` stands in for `proffer completions`, whose program may be for another architecture.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::{Command, CommandFactory};
@@ -16,8 +17,11 @@ const DAEMONS: [&str; 3] = ["master", "agent", "executor"];
 /// The manual's section for daemons.
 const SECTION: &str = "8";
 
-fn main() -> Result<()> {
+fn main() -> Result<ExitCode> {
     let dir = std::env::args_os().nth(1).map(PathBuf::from).context("usage: man-pages DIR")?;
+    if dir == Path::new("completions") {
+        return Ok(proffer_cli::main());
+    }
     let pages = make(&dir, "man/man1")?;
     // `proffer agent` and `proffer-agent` have pages of the same name.
     let proffer = DAEMONS.into_iter().fold(proffer_cli::command(), |command, daemon| {
@@ -31,7 +35,8 @@ fn main() -> Result<()> {
         proffer_executor::config::Config::command(),
         proffer_services::config::Flags::command(),
     ];
-    daemons.into_iter().try_for_each(|command| daemon(&dir, command))
+    daemons.into_iter().try_for_each(|command| daemon(&dir, command))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 fn daemon(dir: &Path, mut command: Command) -> Result<()> {

@@ -67,7 +67,7 @@ pub(crate) fn path() -> OsString {
     std::env::join_paths(std::env::split_paths(&path).chain(more)).unwrap_or(path)
 }
 
-fn exists(program: &str) -> bool {
+pub(crate) fn exists(program: &str) -> bool {
     std::env::split_paths(&path()).any(|dir| dir.join(program).is_file())
 }
 

@@ -51,8 +51,8 @@ enum Verb {
     Test(test::Args),
     /// Run the tests of containers on pure cgroup v2, in a virtual machine.
     TestVm(vm::Args),
-    /// Make the Debian package and the tarball of a release, in target/dist.
-    Dist,
+    /// Make the packages, tarballs, checksums and install script of a release, in target/dist.
+    Dist(dist::Args),
     /// Install, upgrade and remove the Debian package on a clean Debian, in a virtual machine.
     TestDist,
     /// Build the jars that replace Mesos's Java drivers: proffer-mesos.jar and proffer-mesos-shaded.jar.
@@ -90,7 +90,7 @@ fn main() -> ExitCode {
     let result = match verb {
         Verb::Test(args) => test::run(&args, Report::default(), in_ci()),
         Verb::TestVm(args) => vm::run(&args),
-        Verb::Dist => dist::run(),
+        Verb::Dist(args) => dist::run(&args),
         Verb::TestDist => dist::trial::run(),
         Verb::Java(args) => java::run(&args),
         Verb::Lint => lint::run(),

@@ -91,11 +91,18 @@ pub(crate) fn programs() -> Result<Vec<Built>> {
 /// If it fails.
 pub(crate) fn build(args: &[&str]) -> Result<Vec<Built>> {
     let mut command = cargo();
-    command.arg("build").args(args).arg("--message-format=json-render-diagnostics");
+    command.arg("build").args(args);
+    build_with(command)
+}
+
+/// As [`build`], with a command that takes the flags of `cargo build`.
+pub(crate) fn build_with(mut command: Command) -> Result<Vec<Built>> {
+    let args: Vec<String> = command.get_args().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    command.arg("--message-format=json-render-diagnostics");
     let mut built = Vec::new();
     let ended = process::lines(command, Limit::NONE, Read::Out, |line| built.extend(artifact(line)))?;
     if !ended.ok() {
-        bail!("cargo build {}: {}", args.join(" "), ended.how());
+        bail!("cargo {}: {}", args.join(" "), ended.how());
     }
     Ok(built)
 }

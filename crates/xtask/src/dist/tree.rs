@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -14,7 +15,8 @@ use crate::workspace;
 const TOOL_LIMIT: Duration = Duration::from_secs(300);
 const EXAMPLES: &str = "share/doc/proffer/examples";
 /// Where files and directories of the repository go below `/usr`.
-const FILES: [(&str, &str); 15] = [
+const FILES: &[(&str, &str)] = &[
+    ("deploy/activate", "lib/proffer"),
     ("deploy/proffer-master.service", "lib/systemd/system"),
     ("deploy/proffer-agent.service", "lib/systemd/system"),
     ("deploy/proffer-tasks.service", "lib/systemd/system"),
@@ -50,17 +52,27 @@ impl Drop for Tree {
 }
 
 impl Tree {
-    /// Collects everything. `manual` is the program that writes man pages and completions.
-    ///
-    /// # Errors
-    /// If a file is missing, or a tool fails.
-    pub(crate) fn make(programs: &[PathBuf], manual: &Path) -> Result<Self> {
-        let tree = Self { dir: workspace::scratch(&format!("dist/tree-{}", std::process::id()))? };
+    /// The programs and their licence.
+    pub(super) fn client(programs: &[PathBuf]) -> Result<Self> {
+        static COUNT: AtomicU32 = AtomicU32::new(0);
+        let name = format!("dist/tree-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let tree = Self { dir: workspace::scratch(&name)? };
         for program in programs {
             let name = program.file_name().context("a program has a name")?;
-            let place = tree.place(&Path::new("bin").join(name))?;
-            tool(Command::new("strip").arg("-o").arg(&place).arg(program))?;
+            fs::copy(program, tree.place(&Path::new("bin").join(name))?)
+                .with_context(|| program.display().to_string())?;
         }
+        let licence = tree.place(Path::new("share/doc/proffer/copyright"))?;
+        let texts =
+            ["LICENSE", "crates/web/pages/assets/xterm/LICENSE"].map(|file| workspace::root().join(file));
+        let [own, xterm] = texts.map(|file| fs::read_to_string(file).context("read a licence"));
+        fs::write(licence, format!("{}\nThe dashboard includes xterm.js:\n\n{}", own?, xterm?))?;
+        tree.without_umask()
+    }
+
+    /// Everything. `manual` is the program that writes man pages and completions.
+    pub(super) fn node(programs: &[PathBuf], manual: &Path) -> Result<Self> {
+        let tree = Self::client(programs)?;
         for (from, to) in FILES {
             let from = Path::new(from);
             // A file keeps its name in a directory, and gets the one that is given.
@@ -69,25 +81,31 @@ impl Tree {
                 tree.place(&name.map_or_else(|| PathBuf::from(to), |name| Path::new(to).join(name)))?;
             fs::copy(workspace::root().join(from), &place).with_context(|| from.display().to_string())?;
         }
-        let licence = tree.place(Path::new("share/doc/proffer/copyright"))?;
-        let texts =
-            ["LICENSE", "crates/web/pages/assets/xterm/LICENSE"].map(|file| workspace::root().join(file));
-        let [own, xterm] = texts.map(|file| fs::read_to_string(file).context("read a licence"));
-        fs::write(licence, format!("{}\nThe dashboard includes xterm.js:\n\n{}", own?, xterm?))?;
-        tree.document(programs, manual)?;
-        // Whatever the mask of who packs.
-        tool(Command::new("chmod").args(["-R", "a+rX,u+w,go-w"]).arg(&tree.dir))?;
-        Ok(tree)
+        tree.document(manual)?;
+        tree.without_umask()
     }
 
-    fn document(&self, programs: &[PathBuf], manual: &Path) -> Result<()> {
+    /// Makes debug programs smaller.
+    pub(super) fn stripped(self) -> Result<Self> {
+        tool(
+            Command::new("strip")
+                .current_dir(self.dir.join("usr/bin"))
+                .args(super::PROGRAMS.map(|(name, _)| name)),
+        )?;
+        Ok(self)
+    }
+
+    fn without_umask(self) -> Result<Self> {
+        tool(Command::new("chmod").args(["-R", "a+rX,u+w,go-w"]).arg(&self.dir))?;
+        Ok(self)
+    }
+
+    fn document(&self, manual: &Path) -> Result<()> {
         let share = self.dir.join("usr/share");
         // Definitions show values of the environment.
         tool(Command::new(manual).arg(&share).env_clear())?;
-        let proffer = programs.iter().find(|program| program.ends_with("proffer"));
-        let proffer = proffer.context("the command line is among the programs")?;
         for (shell, to) in COMPLETIONS {
-            let script = tool(Command::new(proffer).args(["completions", shell]).env_clear())?;
+            let script = tool(Command::new(manual).args(["completions", shell]).env_clear())?;
             fs::write(self.place(Path::new(to))?, script).with_context(|| to.to_owned())?;
         }
         let pages = ["man1", "man8"].map(|section| share.join("man").join(section));

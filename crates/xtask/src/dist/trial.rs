@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use super::tree::{Tree, mode, tool};
-use super::{TOOLS, deb, find, man_page_generator, version};
+use super::{DPKG, Packer, Platform, RPM, VERSION, add_checksums, find, man_page_generator};
 use crate::install::{self, Needed};
 use crate::process::{self, Read};
 use crate::test::output::Report;
@@ -19,7 +19,7 @@ use crate::vm::{self, Image};
 use crate::workspace;
 
 /// What `trial.sh` does, by its numbers.
-const STEPS: [&str; 16] = [
+const STEPS: [&str; 17] = [
     "install: nothing starts",
     "verify the units",
     "start a master and an agent",
@@ -32,17 +32,23 @@ const STEPS: [&str; 16] = [
     "run a service, and scale it after a restart",
     "remove: no process is left",
     "purge: only volumes are left",
-    "the tarball runs a service",
+    "init works after cargo install, and a package takes over",
+    "the RPM runs tasks, and the tarball a service",
     "the daemons wait for their disk, and refuse to start without it",
     "tasks get their stop signal although the agent is down",
     "a reboot stops tasks before the master, the disk and the network",
 ];
 /// What the package depends on, and what the steps call.
 const PACKAGES: &str =
-    "systemd,systemd-sysv,init-system-helpers,passwd,ca-certificates,libgcc-s1,diffutils,findutils";
+    "systemd,systemd-sysv,init-system-helpers,passwd,ca-certificates,libgcc-s1,diffutils,findutils,rpm";
 /// Names a directory with the last release's programs, which then go into the first package.
 const RELEASED_BIN: &str = "PROFFER_RELEASED_BIN";
-const DEBOOTSTRAP: [Needed; 1] = [("debootstrap", "debootstrap", "to make a clean Debian")];
+const TOOLS: [Needed; 4] = [
+    DPKG,
+    RPM,
+    ("strip", "binutils", "to make the programs smaller"),
+    ("debootstrap", "debootstrap", "to make a clean Debian"),
+];
 const DEBOOTSTRAP_LIMIT: Duration = Duration::from_secs(15 * 60);
 const LIMIT: Duration = Duration::from_secs(40 * 60);
 
@@ -71,7 +77,7 @@ pub(crate) fn run() -> Result<bool> {
 pub(crate) fn build_and_test() -> Result<Report> {
     let built = &workspace::programs()?;
     let mut report = Report::default();
-    let needed = install::need(&TOOLS).and_then(|()| install::need(&DEBOOTSTRAP));
+    let needed = install::need(&TOOLS);
     let (kernel, debian) = match needed.and_then(|()| Ok((vm::prepare()?, debian()?))) {
         Ok(prepared) => prepared,
         Err(why) => {
@@ -80,7 +86,6 @@ pub(crate) fn build_and_test() -> Result<Report> {
         }
     };
     let manual = man_page_generator()?;
-    let pack = |tree: &Tree, version: &str| deb(tree, version, "xtask/dist", &["-Zgzip", "-z1"]);
     let earlier = match std::env::var_os(RELEASED_BIN) {
         Some(dir) => super::PROGRAMS.map(|(name, _)| Path::new(&dir).join(name)).into(),
         None => {
@@ -88,10 +93,21 @@ pub(crate) fn build_and_test() -> Result<Report> {
             find(built)?
         }
     };
-    let first = pack(&Tree::make(&earlier, &manual)?, &format!("{}~earlier", version()))?;
-    let tree = Tree::make(&find(built)?, &manual)?;
-    let image =
-        image(&debian, &first, &pack(&tree, &version())?, &super::package::tarball(&tree, "xtask/dist")?)?;
+    let root = vm::Staging::new("dist")?;
+    tool(Command::new("cp").args(["--archive", "--no-target-directory"]).arg(debian).arg(root.dir()))?;
+    for (programs, version, to) in
+        [(earlier, &*format!("{VERSION}-earlier"), "root/first"), (find(built)?, VERSION, "root/second")]
+    {
+        let (tree, to) = (&Tree::node(&programs, &manual)?.stripped()?, &root.dir().join(to));
+        let packer = Packer { tree, platform: Platform::HOST, version, to, is_quick: true };
+        packer.deb()?;
+        if version == VERSION {
+            packer.rpm()?;
+            packer.tarball()?;
+        }
+        add_checksums(to, version)?;
+    }
+    let image = image(&root)?;
     let outcome = vm::machine(&kernel, &image, LIMIT, false)?;
     println!("the package, in a virtual machine: booted in {:.1} s", outcome.boot.as_secs_f64());
     for (index, step) in STEPS.iter().enumerate() {
@@ -123,9 +139,10 @@ fn debian() -> Result<PathBuf> {
     let name = release.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
     let name = name.context("this is no release of Debian")?;
     let dir = workspace::scratch(&format!("dist/debian-{name}"))?;
-    if dir.is_dir() {
+    if fs::read_to_string(dir.join("root/packages")).is_ok_and(|list| list == PACKAGES) {
         return Ok(dir);
     }
+    let _ = fs::remove_dir_all(&dir);
     // From where the host has its own packages.
     let mut targets = Command::new("apt-get");
     targets.args(["indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Component: main"]);
@@ -142,20 +159,14 @@ fn debian() -> Result<PathBuf> {
     }
     // Packages that are installed already.
     let _ = fs::remove_dir_all(own.join("var/cache/apt/archives"));
+    fs::write(own.join("root/packages"), PACKAGES).context("record its packages")?;
     fs::rename(&own, &dir).context("put the clean Debian in its place")?;
     Ok(dir)
 }
 
 /// The disk of a machine that tries both packages and ends.
-fn image(debian: &Path, first: &Path, second: &Path, tarball: &Path) -> Result<Image> {
-    let root = vm::Staging::new("dist")?;
-    tool(Command::new("cp").args(["--archive", "--no-target-directory"]).arg(debian).arg(root.dir()))?;
+fn image(root: &vm::Staging) -> Result<Image> {
     let at = |path: &str| root.dir().join(path);
-    for (from, to) in
-        [(first, "root/first.deb"), (second, "root/second.deb"), (tarball, "root/proffer.tar.gz")]
-    {
-        fs::copy(from, at(to)).with_context(|| to.to_owned())?;
-    }
     fs::write(at("root/trial.sh"), include_str!("trial.sh")).context("write the steps")?;
     mode(&at("root/trial.sh"), 0o755)?;
     fs::write(at("etc/systemd/system/trial.service"), UNIT).context("write their unit")?;

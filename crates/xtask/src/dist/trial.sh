@@ -118,7 +118,7 @@ many() {
 
 upgrade() {
     master=$(pid proffer-master) agent=$(pid proffer-agent) keeper=$(pid proffer-tasks)
-    dpkg --install "$1" || die "dpkg"
+    sh second/install.sh second || die "install.sh"
     [ "$(pid proffer-master)" != "$master" ] || die "the master was not restarted"
     [ "$(pid proffer-agent)" != "$agent" ] || die "the agent was not restarted"
     [ "$(pid proffer-tasks)" = "$keeper" ] || die "the unit of the tasks was restarted"
@@ -207,10 +207,61 @@ purge() {
     diff before after || die "something is left"
 }
 
+# The programs are in a user's home, and nothing else is installed.
+cargo_install() {
+    bin=/home/user/.cargo/bin
+    dpkg --extract second/*.deb unpacked && mkdir -p ${bin%/*} && mv unpacked/usr/bin $bin || die "unpack"
+    chown -R nobody /home/user && chmod 700 /home/user
+    # The master's sandbox cannot write there.
+    ! $bin/proffer init --listen 127.0.0.1:5050 --data-dir /home/data || die "init in a hidden directory"
+    [ ! -e /etc/proffer/master.toml ] || die "a failed init left its settings"
+    (umask 077 && $bin/proffer init --agent --listen 127.0.0.1:5050 >printed) || die "init"
+    echo '{"id": "first", "cmd": "exec sleep 86400", "cpus": 0.01, "mem": 16}' >first.json
+    timeout 300 proffer service add first.json --wait || die "a service"
+    [ "$(stat -Lc '%U %a' "/proc/$(pid proffer-agent)/exe")" = "root 755" ] || die "a user owns the agent's program"
+    # This machine has no kernel module for overlayfs.
+    proffer doctor | tee printed
+    grep -q '^ok *cgroups' printed && ! grep -v images printed | grep -q ^FAILED || die "doctor"
+    until_true 60 has_tasks
+    tasks >running
+    agent=$(pid proffer-agent)
+    $bin/proffer admin install || die "the upgrade"
+    [ "$(pid proffer-agent)" != "$agent" ] || die "the agent was not restarted"
+    dpkg --install second/*.deb || die "dpkg"
+    ! $bin/proffer admin install || die "the package was overwritten"
+    until_true 60 run
+    tasks | cmp - running || die "tasks were restarted"
+    proffer reset --force --yes && dpkg --purge proffer || die "the removal"
+    left=$(find /usr /etc/systemd -name '*proffer*')
+    [ -z "$left" ] || die "the package did not take over $left"
+    rm -r /home/user unpacked
+}
+
+has_tasks() { [ -n "$(tasks)" ]; }
+
+# Debian's RPM database has none of the dependencies.
+rpm_package() {
+    rpm --install --nodeps second/*.rpm || die "rpm"
+    cp /usr/share/doc/proffer/examples/*.toml /etc/proffer/
+    systemctl start proffer-master proffer-agent || die "start"
+    start_tasks early $EARLY && until_true 60 only_early
+    tasks >running
+    agent=$(pid proffer-agent)
+    rpm --upgrade --replacepkgs --nodeps second/*.rpm || die "rpm"
+    [ "$(pid proffer-agent)" != "$agent" ] || die "the agent was not restarted"
+    tasks | cmp - running || die "tasks were restarted"
+    rpm --erase proffer || die "rpm"
+    [ -z "$(processes)" ] || die "processes are left: $(processes)"
+    rm -r /etc/proffer /var/lib/proffer /run/proffer
+}
+
+other_formats() {
+    rpm_package
+    tarball
+}
+
 tarball() {
-    tar -C / --strip-components=1 -xf proffer.tar.gz || die "tar"
-    systemd-sysusers && systemd-tmpfiles --create && systemctl daemon-reload || die "the installation"
-    mkdir -p /etc/proffer
+    sh second/install.sh --format tarball second || die "install.sh"
     cp /usr/share/doc/proffer/examples/*.toml /etc/proffer/
     systemctl start proffer-master proffer-agent || die "start"
     until_true 60 run
@@ -317,23 +368,24 @@ finish() {
 }
 
 if [ "$1" = witness ]; then
-    step 15 rebooted
+    step 16 rebooted
     finish
 fi
 
-step 0 install /root/first.deb
+step 0 install /root/first/*.deb
 step 1 units
 step 2 start
 step 3 task
 step 4 many
-step 5 upgrade /root/second.deb
+step 5 upgrade
 step 6 hang
 step 7 crash
 step 8 secure
 step 9 services
 step 10 remove
 step 11 purge
-step 12 tarball
-step 13 disks
-step 14 agent_down
+step 12 cargo_install
+step 13 other_formats
+step 14 disks
+step 15 agent_down
 (begin_reboot) || finish

@@ -14,13 +14,15 @@ const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["cli", "containerizer", "executor", "launcher", "disks", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
-const TOOLS: [(Needed, &[&str]); 29] = [
+const TOOLS: [(Needed, &[&str]); 31] = [
     (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
     (("sh", "dash", "as the command of tasks"), ALL),
     (("git", "git", "to list the repository's files"), &["xtask"]),
+    (("rpmbuild", "rpm", "to make and install the RPM"), &["xtask"]),
+    (("systemd-sysusers", "systemd", "to run the packages' scripts"), &["xtask"]),
     (("openssl", "openssl", "to check certificates"), &["cli", "identity", "images", "tests"]),
-    (("busybox", "busybox-static", "as the content of test images"), &["cli", "tests"]),
-    (("curl", "curl", "to run the manual's commands"), &["cli", "tests"]),
+    (("busybox", "busybox-static", "as the content of test images"), &["cli", "tests", "xtask"]),
+    (("curl", "curl", "to run the manual's commands"), &["cli", "tests", "xtask"]),
     (("ip", "iproute2", "to create network namespaces"), ALL),
     (("mke2fs", "e2fsprogs", "to give each cluster a disk"), &["agent", "cli", "tests"]),
     (("nft", "nftables", "to inspect and change firewall rules"), NETWORKS),
