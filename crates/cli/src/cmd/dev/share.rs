@@ -41,10 +41,10 @@ fn look(dir: &Path) -> Result<Machine, Failure> {
     let limits = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
     let limit = |path: &str| std::fs::read_to_string(path).ok()?.trim().parse::<u64>().ok();
     let memory_bytes = limits.into_iter().filter_map(limit).fold(memory, u64::min);
-    let stat = nix::sys::statvfs::statvfs(dir)
-        .map_err(|e| failed("the disk size", format!("{}: {e}", dir.display())))?;
-    let reserved = stat.blocks_free().saturating_sub(stat.blocks_available());
-    let disk_bytes = stat.blocks().saturating_sub(reserved).saturating_mul(stat.fragment_size());
+    let stat =
+        rustix::fs::statvfs(dir).map_err(|e| failed("the disk size", format!("{}: {e}", dir.display())))?;
+    let reserved = stat.f_bfree.saturating_sub(stat.f_bavail);
+    let disk_bytes = stat.f_blocks.saturating_sub(reserved).saturating_mul(stat.f_frsize);
     Ok(Machine { cpus_milli: cpus.get() as u64 * 1_000, memory_bytes, disk_bytes })
 }
 

@@ -6,14 +6,14 @@
 use std::ffi::{OsStr, OsString};
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 use proffer_client::interactive::{DATA_BYTES_MAX, FileHead, FileKind, FilePiece, FileSkipped, FilesEnd};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags};
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, RawMode};
 
 use crate::fail::{Code, Failure};
 use crate::render::text;
@@ -93,7 +93,7 @@ impl Writer {
     }
 
     fn make_directory(&mut self, path: &Path, shown: &Path, mode: u32) -> Result<(), Failure> {
-        let mode = Mode::from_raw_mode(mode & 0o777 | 0o700);
+        let mode = Mode::from_raw_mode(mode as RawMode & 0o777 | 0o700);
         if path.as_os_str().is_empty() {
             match rustix::fs::mkdirat(CWD, &self.target, mode) {
                 Ok(()) | Err(rustix::io::Errno::EXIST) => {}
@@ -132,8 +132,16 @@ impl Writer {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
-        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
-        let fd = rustix::fs::openat2(root.as_fd(), parent, flags, Mode::empty(), resolve);
+        // One name at a time, because NOFOLLOW applies only to the last one of a path.
+        let fd = rustix::io::fcntl_dupfd_cloexec(root, 0).and_then(|root| {
+            parent.components().try_fold(root, |dir, part| match part {
+                Component::Normal(name) => {
+                    rustix::fs::openat(dir, name, flags | OFlags::NOFOLLOW, Mode::empty())
+                }
+                Component::CurDir => Ok(dir),
+                _ => Err(rustix::io::Errno::INVAL),
+            })
+        });
         Ok((fd.map_err(|errno| failed("open the directory of", shown, errno))?, name.to_owned()))
     }
 
@@ -146,7 +154,7 @@ impl Writer {
     ) -> Result<(), Failure> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         // From the beginning no more users may read it than its final mode allows.
-        let made = Mode::from_raw_mode(mode & 0o777 | 0o600);
+        let made = Mode::from_raw_mode(mode as RawMode & 0o777 | 0o600);
         for number in 0..100_u32 {
             let temporary = OsString::from(format!(".proffer-{}-{number}", std::process::id()));
             match rustix::fs::openat(&parent, &temporary, flags, made) {

@@ -160,8 +160,9 @@ impl Signals {
             _ = self.interrupt.recv() => number(SignalKind::interrupt()),
             _ = self.quit.recv() => number(SignalKind::quit()),
             _ = self.terminate.recv() => number(SignalKind::terminate()),
-            _ = self.user1.recv() => number(SignalKind::user_defined1()),
-            _ = self.user2.recv() => number(SignalKind::user_defined2()),
+            // The node's numbers: macOS has others for these two.
+            _ = self.user1.recv() => Heard::Signal(10),
+            _ = self.user2.recv() => Heard::Signal(12),
             _ = self.window.recv() => Heard::Window,
         }
     }

@@ -1,6 +1,5 @@
 //! Parsers for the values that `proffer run` takes as flags and REST as fields.
 
-use nix::sys::signal::Signal;
 use proffer_types::Role;
 use proffer_types::container::{ContainerPort, Download, Network, SecretFile, SecretVariable};
 use proffer_types::text::{parse_bytes, parse_cpus, unhex};
@@ -140,6 +139,9 @@ pub fn publish(text: &str) -> Result<Published, String> {
 
 /// `INT`, `SIGINT`, `SIGRTMIN+3` or `2`.
 pub fn signal(text: &str) -> Result<u8, String> {
+    // From 1, as on the nodes. The client's system may number them differently.
+    const NAMES: &str = "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP \
+                         TSTP TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS";
     // As glibc and Docker number them.
     const RTMIN: u8 = 34;
     const RTMAX: u8 = 64;
@@ -152,8 +154,7 @@ pub fn signal(text: &str) -> Result<u8, String> {
         _ => offset("RTMIN+").map(|n| RTMIN + n).or_else(|| offset("RTMAX-").map(|n| RTMAX - n)),
     };
     let number = number.or_else(|| text.parse().ok().filter(|number| (1..=RTMAX).contains(number)));
-    let named =
-        || format!("SIG{name}").parse::<Signal>().ok().and_then(|signal| u8::try_from(signal as i32).ok());
+    let named = || NAMES.split(' ').zip(1..).find_map(|(known, number)| (known == name).then_some(number));
     number.or_else(named).ok_or_else(|| format!("`{text}` is not a signal such as INT, SIGQUIT or 15"))
 }
 
@@ -189,6 +190,7 @@ mod tests {
             assert!(read(wrong).unwrap_err().contains(why), "{wrong}");
         }
         assert_eq!((signal("SIGRTMIN+3"), signal("rtmax"), signal("int")), (Ok(37), Ok(64), Ok(2)));
+        assert_eq!(["USR1", "STOP", "WINCH", "SYS"].map(signal), [10, 19, 28, 31].map(Ok));
         assert!(signal("RTMIN+31").is_err());
     }
 
