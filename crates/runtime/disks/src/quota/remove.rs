@@ -93,9 +93,7 @@ fn move_up(
     loop {
         *moved += 1;
         let target = format!("proffer-moved-{moved}");
-        let result =
-            rustix::fs::renameat_with(dir, name, top, target.as_str(), rustix::fs::RenameFlags::NOREPLACE);
-        match result {
+        match crate::rename::to_new(dir, name, top, target.as_str()) {
             Ok(()) => return Ok(()),
             // The task may have had the same idea of a name.
             Err(rustix::io::Errno::EXIST) => {}

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use crate::quota::{Kind, Quotas, is_mount_point, remove_tree};
 use proffer_types::volume::{Labels, VolumeInfo};
-use rustix::fs::{CWD, RenameFlags};
+use rustix::fs::CWD;
 use serde::{Deserialize, Serialize};
 
 use crate::volumes::{directory_name, key};
@@ -191,7 +191,7 @@ impl Disk {
                 _ => at("replace", &to)(error),
             })?;
         }
-        rustix::fs::renameat_with(CWD, &from, CWD, &to, RenameFlags::NOREPLACE).map_err(at("create", &to))?;
+        crate::rename::to_new(CWD, &from, CWD, &to).map_err(at("create", &to))?;
         sync(to.parent().expect("it is in a directory"))
     }
 
