@@ -42,6 +42,7 @@ enum Question {
     Figures(oneshot::Sender<Figures>),
     Alive(oneshot::Sender<()>),
     Firewall(Vec<Chain>),
+    Feature(&'static str),
     Devices(Box<Inventory>),
     Usage(Oversubscription, Vec<Sample>, NodeMemory),
     Stop,
@@ -80,6 +81,11 @@ impl Handle {
     /// Passes on which firewall chains drop container traffic. Blocks, so it must not be called from async code.
     pub(crate) fn report_firewall(&self, chains: Vec<Chain>) {
         let _ = self.questions.blocking_send(Question::Firewall(chains));
+    }
+
+    /// Passes on that a missing feature works now.
+    pub(crate) async fn report_feature(&self, feature: &'static str) {
+        let _ = self.questions.send(Question::Feature(feature)).await;
     }
 
     /// Passes on that the node's devices have changed.
@@ -296,6 +302,10 @@ impl Driver {
                     Question::Firewall(chains) => {
                         self.look_at_the_clock();
                         self.core.on_firewall(chains);
+                    }
+                    Question::Feature(feature) => {
+                        self.look_at_the_clock();
+                        self.core.on_feature(feature);
                     }
                     Question::Devices(inventory) => {
                         self.look_at_the_clock();

@@ -5,6 +5,8 @@
 
 mod advertise;
 mod batching;
+pub mod check;
+mod cloud;
 pub mod config;
 pub mod core;
 mod data;
@@ -24,6 +26,7 @@ pub mod mesos;
 mod metrics;
 mod networks;
 mod oversubscribe;
+mod probe;
 mod public;
 pub mod recover;
 pub mod serve;

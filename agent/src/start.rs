@@ -62,6 +62,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     state_dir.check(config.volume_disks.iter().filter_map(volumes::ExtraDisk::any_volume))?;
     check_role_dirs(&config)?;
     allow_descriptors();
+    let translation = crate::cloud::translation::detect(&config).await?;
     let listener = serve::listen(config.listen).await?;
     let boot_id = detect::boot_id()?;
     make_room(&config.work_dir);
@@ -75,9 +76,16 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     let keys = Keys::open(&config.work_dir, &hostname, !config.no_enrol)?;
     let (to_driver, container) = mpsc::unbounded_channel();
     let mut options = options(&config)?;
+    if let Some(found) =
+        crate::check::shared_ids(&options.users).filter(|_| options.isolation == Isolation::Linux)
+    {
+        tracing::warn!(remedy = found.remedy, "{}", found.message);
+    }
     let dns = discovery::Claim::new(&config, &mut options);
     let disk = DiskRule::in_force(&options);
-    let containerizer = open_containerizer(&config, options.clone(), to_driver)?;
+    let missing = crate::probe::missing_features(&mut options, &volume_store);
+    let lacks_images = missing.contains_key(features::IMAGES);
+    let mut containerizer = open_containerizer(&config, options.clone(), to_driver)?;
     let resources = match &config.resources {
         Some(given) => given.clone(),
         None => Totals::detect(&config.work_dir)?.offered()?,
@@ -93,7 +101,10 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         consents: config.devices.consents.iter().cloned().collect(),
         conditions: Box::default(),
     };
+    info.features.retain(|feature| !missing.contains_key(feature));
+    info.conditions.missing_features = missing;
     info.features.extend(config.oversubscribe.map(|_| features::REVOCABLE.to_owned()));
+    info.features.extend(crate::cloud::feature(&*containerizer));
     if dns.has_server() {
         info.features.insert(features::NAMED_NETWORKS.to_owned());
         info.features.extend(config.cni.names().map(|name| proffer_types::network::cni_feature(&name)));
@@ -132,6 +143,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         // Recovered launches may start before there is a session.
         core.detect_address(crate::advertise::detect(&config.masters).await);
     }
+    let cloud = crate::cloud::Cloud::start(&config.runtime_dir, translation, &core, &mut *containerizer);
     let discovery = dns.start(&config, core.info().hostname.clone(), core.info().address);
     let masters = config.masters.clone();
     let (work_dir, runtime_dir) = (&config.work_dir, &config.runtime_dir);
@@ -145,6 +157,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         discovery,
     );
     makers.0.options = Some(options.clone().into());
+    makers.0.cloud = cloud;
     makers.0.shared_dirs.clone_from(&config.role_shared_dirs);
     let cni = Cni::new(config.cni.clone(), &options.agent_instance, work_dir, runtime_dir);
     makers.0.networks =
@@ -155,6 +168,9 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     }
     if let Some(scanner) = scanner {
         tokio::spawn(devices::watch(scanner, inventory, handle.clone()));
+    }
+    if lacks_images {
+        tokio::spawn(crate::probe::retry_images(options.clone(), handle.clone()));
     }
     let _firewall = firewall::watch(&options, handle.clone());
     let socket = state_socket(&config);
@@ -239,6 +255,7 @@ pub fn clean_up(config: &Config) -> Result<()> {
     // Or the runtime directory would stay. Without one there is nothing to remove.
     let _ = std::fs::remove_file(state_socket(config));
     let _ = std::fs::remove_dir_all(holds(&config.runtime_dir));
+    let _ = std::fs::remove_file(crate::cloud::file(&config.runtime_dir));
     discovery::clean_up(&config.runtime_dir);
     let options = options(config)?;
     let cni = Cni::new(config.cni.clone(), &options.agent_instance, &config.work_dir, &config.runtime_dir);
@@ -292,6 +309,7 @@ fn open_containerizer(
             error @ (Error::RuntimeInUse { .. }
             | Error::OtherWorkDir { .. }
             | Error::Unit { .. }
+            | Error::Controllers { .. }
             | Error::Kernel(_)),
         ) => Err(error.into()),
         Err(error) if config.containerizer == Containerizer::Auto && !is_of_own_dirs(&error, config) => {
@@ -377,6 +395,7 @@ fn options(config: &Config) -> Result<Options> {
         bridge_redirects: Vec::new(),
         maker: Default::default(),
         etc_dir: None,
+        image_mounts: config.image_mounts,
         users: users(config, isolation)?,
         seccomp: seccomp_profiles(config)?,
     })
@@ -426,7 +445,7 @@ fn instance_name(work_dir: &Path) -> Result<String> {
     Ok(digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect())
 }
 
-fn executor(config: &Config) -> Result<PathBuf> {
+pub(crate) fn executor(config: &Config) -> Result<PathBuf> {
     let path = match &config.executor {
         Some(path) => path.clone(),
         None => std::env::current_exe().context("find the agent's binary")?.with_file_name(EXECUTOR),

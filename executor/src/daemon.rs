@@ -91,7 +91,8 @@ fn detach(ready: OwnedFd) -> io::Result<OwnedFd> {
         if high < 0 || libc::dup3(high, 3, libc::O_CLOEXEC) < 0 {
             return Err(io::Error::last_os_error());
         }
-        libc::close_range(4, u32::MAX, 0);
+        // glibc has a wrapper only from 2.34.
+        libc::syscall(libc::SYS_close_range, 4u32, u32::MAX, 0u32);
         // A signal for the starter's terminal is none for the tasks.
         libc::signal(libc::SIGHUP, libc::SIG_IGN);
         libc::signal(libc::SIGINT, libc::SIG_IGN);

@@ -1,6 +1,7 @@
 //! Tasks with images: their files, users and commands, networks of their own, and what becomes of them in a crash.
 
 mod docker;
+mod kernels;
 mod mounts;
 mod networks;
 pub(super) mod registry;

@@ -43,6 +43,9 @@ pub struct Flags {
     /// address of the route to the masters]
     #[arg(long, env = "PROFFER_ADVERTISE", value_name = "ADDRESS")]
     advertise: Option<String>,
+    /// Behind NAT: this node's address to which --advertise is translated [default: auto]
+    #[arg(long, env = "PROFFER_LOCAL_ADDRESS", value_name = "ADDRESS|auto|none")]
+    local_address: Option<String>,
     /// Node attributes for placement constraints, as in rack:a1;generation:3
     #[arg(long, env = "PROFFER_ATTRIBUTES", value_name = "NAME:VALUE;…")]
     attributes: Option<String>,
@@ -74,6 +77,10 @@ pub struct Flags {
     /// requested. `auto` is on if the kernel supports user namespaces [default: auto]
     #[arg(long, env = "PROFFER_USER_NAMESPACES", value_name = "auto|on|off")]
     user_namespaces: Option<String>,
+    /// How an image's files get the IDs of a user namespace. `idmapped` needs Linux 5.19, `chown` copies their metadata, and
+    /// `auto` tries them in that order [default: auto]
+    #[arg(long, env = "PROFFER_IMAGE_MOUNTS", value_name = "auto|idmapped|chown")]
+    image_mounts: Option<String>,
     /// First host UID and GID for user namespaces; nothing else on the node may use the range [default: 1048576]
     #[arg(long, env = "PROFFER_ID_BASE", value_name = "ID")]
     id_base: Option<String>,
@@ -195,6 +202,10 @@ pub struct Flags {
     /// be stopped
     #[arg(long, conflicts_with = "clean_up")]
     pub shut_down: bool,
+    /// Try what an agent with these settings needs, print the findings as JSON for `proffer doctor`, and exit. A running
+    /// agent is not disturbed
+    #[arg(long, conflicts_with_all = ["clean_up", "shut_down"])]
+    pub check: bool,
 }
 
 impl Flags {
@@ -219,6 +230,7 @@ impl Flags {
             ("edge", &self.edge),
             ("edge-any-port", &self.edge_any_port),
             ("advertise", &self.advertise),
+            ("local-address", &self.local_address),
             ("attributes", &self.attributes),
             ("hostname", &self.hostname),
             ("containerizer", &self.containerizer),
@@ -228,6 +240,7 @@ impl Flags {
             ("task-users", &self.task_users),
             ("task-log-rate", &self.task_log_rate),
             ("user-namespaces", &self.user_namespaces),
+            ("image-mounts", &self.image_mounts),
             ("id-base", &self.id_base),
             ("id-ranges", &self.id_ranges),
             ("seccomp-profiles", &self.seccomp_profiles),

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use proffer_containerizer::{Ipv4Net, RoleDir, Users, parse_subnet};
+use proffer_containerizer::{ImageMounts, Ipv4Net, RoleDir, Users, parse_subnet};
 use proffer_images::Mirror;
 use proffer_support::settings::{Problems, Reader, parse_bool, parse_dir};
 use proffer_support::telemetry::Format;
@@ -17,6 +17,7 @@ use proffer_types::{AgentInfo, AttributeValue, BootId, Epoch, RequestId, Resourc
 use proffer_types::{legacy, text};
 use proffer_wire::{from_proto, to_proto};
 
+pub use crate::cloud::translation::LocalAddress;
 use crate::core::Oversubscription;
 use crate::networks::cni;
 use crate::volumes::{self, ExtraDisk};
@@ -67,6 +68,8 @@ pub struct Config {
     pub edge_any_port: Option<bool>,
     /// The address at which tasks are reached; `None` to detect it.
     pub advertise: Option<IpAddr>,
+    /// What a router translates that address to.
+    pub local_address: LocalAddress,
     /// Facts about the node.
     pub attributes: BTreeMap<String, AttributeValue>,
     /// The host name to report, if not the node's.
@@ -87,6 +90,8 @@ pub struct Config {
     pub executor_registration_ms: u64,
     /// Whether a task that does not say has user ids of its own; if that is possible, where nothing is said.
     pub user_namespaces: Option<bool>,
+    /// `None` for the best method that works.
+    pub image_mounts: Option<ImageMounts>,
     /// The user ids of tasks that have their own.
     pub users: Users,
     /// Where the profiles of system calls are, if not at the usual place.
@@ -164,6 +169,7 @@ impl Config {
             edge_any_port: reader.get("edge-any-port", parse_bool),
             public: reader.get("public", parse_bool).unwrap_or(false),
             advertise: reader.get("advertise", advertise::parse),
+            local_address: reader.get("local-address", LocalAddress::parse).unwrap_or_default(),
             attributes: reader.get_list("attributes", ";", parse_attributes).unwrap_or_default(),
             hostname: reader.get("hostname", parse_hostname),
             containerizer: reader.get("containerizer", parse_containerizer).unwrap_or_default(),
@@ -175,6 +181,7 @@ impl Config {
             executor_registration_ms: reader
                 .get("executor-registration-timeout", parse_duration_ms)
                 .unwrap_or(defaults.executor_registration_ms),
+            image_mounts: reader.get("image-mounts", parse_image_mounts).flatten(),
             user_namespaces: reader.get("user-namespaces", parse_on).flatten(),
             users: Users {
                 private: defaults.users.private,
@@ -336,6 +343,7 @@ impl Default for Config {
             edge: false,
             edge_any_port: None,
             advertise: None,
+            local_address: LocalAddress::Auto,
             attributes: BTreeMap::new(),
             hostname: None,
             containerizer: Containerizer::Auto,
@@ -346,6 +354,7 @@ impl Default for Config {
             task_log_rate: 32 << 20,
             executor_registration_ms: EXECUTOR_REGISTRATION_MS,
             user_namespaces: None,
+            image_mounts: None,
             users: Users::default(),
             seccomp_profiles: None,
             images: make::Settings::default(),
@@ -485,6 +494,15 @@ fn parse_attributes(text: &str) -> Result<BTreeMap<String, AttributeValue>, Stri
         }
     }
     Ok(attributes)
+}
+
+fn parse_image_mounts(text: &str) -> Result<Option<ImageMounts>, String> {
+    match text {
+        "auto" => Ok(None),
+        "idmapped" => Ok(Some(ImageMounts::Idmapped)),
+        "chown" => Ok(Some(ImageMounts::Chown)),
+        _ => Err(format!("`{text}` is not auto, idmapped or chown")),
+    }
 }
 
 #[cfg(test)]

@@ -141,6 +141,8 @@ pub enum Effect {
     /// Open a data connection to the master for an operator. `launch` is 0 if the request is about the whole agent. The
     /// ticket is void after `expires_ms`.
     OpenData { ticket: [u8; 16], principal: String, action: DataAction, launch: LaunchId, expires_ms: u64 },
+    /// Enforce this on running and later containers.
+    Metadata(std::sync::Arc<proffer_types::metadata::Policy>),
     /// Close the stream. If [`Core::wants_session`] is true then, connect again.
     Reconnect(Disconnect),
     /// End the agent with this error. Tasks go on.
@@ -744,6 +746,7 @@ impl Core {
             }
             AgentOrder::Confirm { launch, task_seq } => self.on_confirm(launch, task_seq),
             AgentOrder::Volumes(records) => self.on_volume_records(records),
+            AgentOrder::Metadata(policy) => self.effects.push(Effect::Metadata(policy)),
             AgentOrder::Forget { launch } => self.on_forget(launch),
             AgentOrder::OpenData { ticket, principal, action, launch, expires_ms } => {
                 self.effects.push(Effect::OpenData { ticket, principal, action, launch, expires_ms });
@@ -762,7 +765,7 @@ impl Core {
                 self.on_welcome(agent, cluster, ping_ms, last_seq);
                 self.lending.reported = None;
                 // It may have changed while the Hello was on its way.
-                self.report_network();
+                self.report_conditions();
             }
             AgentOrder::Refused(refusal) => self.on_refused(refusal),
         }

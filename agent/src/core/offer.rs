@@ -67,18 +67,28 @@ impl Core {
     /// The firewall chains that drop container traffic have changed.
     pub fn on_firewall(&mut self, chains: Vec<Chain>) {
         self.info.conditions.firewall_drops = chains;
-        self.report_network();
+        self.report_conditions();
+    }
+
+    /// A feature that was missing works now.
+    pub fn on_feature(&mut self, feature: &str) {
+        self.info.conditions.missing_features.remove(feature);
+        self.info.features.insert(feature.to_owned());
+        self.renew_offer();
     }
 
     /// What named networks need to know of the node has changed.
     pub fn on_networks(&mut self, underlay: Underlay) {
         self.info.conditions.underlay = underlay;
-        self.report_network();
+        self.report_conditions();
     }
 
-    pub(super) fn report_network(&mut self) {
+    pub(super) fn report_conditions(&mut self) {
         let (reported, current) = (&self.offered.conditions, &self.info.conditions);
-        if reported.firewall_drops != current.firewall_drops || reported.underlay != current.underlay {
+        if reported.firewall_drops != current.firewall_drops
+            || reported.underlay != current.underlay
+            || self.offered.features != self.info.features
+        {
             self.renew_offer();
         }
     }

@@ -94,3 +94,13 @@ fn an_agent_that_can_start_nothing_offers_nothing_until_it_can() {
     story.core.on_connected(RequestId(1));
     assert_eq!(offered(&mut story.core), Some(config(1).info.resources.to_string()));
 }
+
+#[test]
+fn a_feature_that_returns_during_a_handshake_is_offered() {
+    let mut story = Story::open();
+    story.core.on_feature("first");
+    assert_eq!(story.effects(), ["reconnect OfferChanged"]);
+    story.core.on_connected(RequestId(1));
+    story.core.on_feature("second");
+    assert!(story.orders(5, vec![welcome(0)]).contains(&"reconnect OfferChanged".to_owned()));
+}

@@ -34,7 +34,8 @@ pub enum EdgeBind {
 #[derive(Clone, Debug, Default, Parser)]
 #[command(name = "proffer-services", version)]
 pub struct Flags {
-    /// Addresses of the masters; one that is running is enough [default: 127.0.0.1:5050]
+    /// Addresses of the masters; one that is running is enough [default: those in masters.env beside the token
+    /// file, or 127.0.0.1:5050]
     #[arg(long, env = "PROFFER_MASTERS", value_name = "HOST:PORT,…")]
     masters: Option<String>,
     /// File with the token of this daemon's account, for a secured cluster. While there is no such file,
@@ -116,11 +117,13 @@ impl Config {
             "loopback" => Ok(EdgeBind::Loopback),
             _ => Err(format!("`{text}` is not all, advertised or loopback")),
         };
+        let token_file = reader.get("token-file", file);
         let config = Self {
             masters: reader
                 .get("masters", |text| parse_addresses(text, MASTER_PORT))
+                .or_else(|| masters_beside(token_file.as_deref()?))
                 .unwrap_or_else(|| vec![format!("127.0.0.1:{MASTER_PORT}")]),
-            token_file: reader.get("token-file", file),
+            token_file,
             metrics_listen: reader.get("metrics-listen", |text| parse_listen(text, METRICS_PORT)),
             edge_http_port: reader.get("edge-http-port", port).unwrap_or(80),
             edge_https_port: reader.get("edge-https-port", port).unwrap_or(443),
@@ -140,6 +143,12 @@ impl Config {
         }
         reader.finish(config)
     }
+}
+
+/// The addresses that this machine's master has written. The unit passes them too, but SELinux may hide the file from systemd.
+fn masters_beside(token_file: &Path) -> Option<Vec<String>> {
+    let text = std::fs::read_to_string(token_file.with_file_name("masters.env")).ok()?;
+    parse_addresses(text.trim().strip_prefix("PROFFER_MASTERS=")?, MASTER_PORT).ok()
 }
 
 impl Flags {
@@ -168,6 +177,17 @@ mod tests {
 
     fn resolve(flags: &Flags, file: &str) -> Result<Config, Problems> {
         Config::resolve(Reader::over(flags.list(), file, Path::new("services.toml")))
+    }
+
+    #[test]
+    fn the_masters_are_found_without_the_environment_of_the_unit() {
+        let dir = tempfile::tempdir().unwrap();
+        let flags =
+            Flags { token_file: Some(dir.path().join("token").display().to_string()), ..Flags::default() };
+        assert_eq!(resolve(&flags, "").unwrap().masters, ["127.0.0.1:5050"]);
+        std::fs::write(dir.path().join("masters.env"), "PROFFER_MASTERS=a:1,b:2\n").unwrap();
+        assert_eq!(resolve(&flags, "").unwrap().masters, ["a:1", "b:2"]);
+        assert_eq!(resolve(&flags, "masters = \"c:3\"").unwrap().masters, ["c:3"]);
     }
 
     #[test]

@@ -168,6 +168,8 @@ pub const SECRETS_MAX: usize = 10_000;
 pub const SECRETS_BYTES_MAX: usize = 64 << 20;
 /// Longest name of a persistent volume without its role, or of an extra disk, in bytes.
 pub const VOLUME_NAME_BYTES_MAX: usize = 200;
+/// The default soft limit of open files with an image. Some servers allocate memory for, or close, each possible descriptor.
+pub const IMAGE_OPEN_FILES: u64 = 65_536;
 /// Smallest persistent volume, in bytes.
 pub const VOLUME_BYTES_MIN: u64 = 1 << 20;
 /// Most persistent volumes of one team on one agent, and most dynamic reservations.

@@ -99,7 +99,7 @@ pub(crate) fn hold_back(level: u32, operations: &mut [Operation]) {
 
 /// Leaves out of an agent's description what not all masters know yet. Returns whether there was any.
 pub(crate) fn hold_back_agent(level: u32, info: &mut AgentInfo) -> bool {
-    if level < level::V0_5 {
+    if !legacy::agent::fits_fields(info, level) {
         // The leader must apply exactly what its followers read from the old encoding.
         legacy::agent::decode(info);
     }

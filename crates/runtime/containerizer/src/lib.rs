@@ -34,10 +34,13 @@ use std::path::PathBuf;
 
 use proffer_types::{FrameworkId, LaunchId};
 
+pub use cgroup::Translation;
+pub use cgroup::probe::probe_cgroups;
 pub use error::{Error, LogError, chain};
 pub use gc::{lack_of_room, make_room};
 pub use inside::Inside;
 pub use logs::{Chunk, LogReader, Stream};
+pub use proffer_launcher::kernel::check as probe_kernel;
 pub use proffer_launcher::{Privileges, RootLink};
 pub use proffer_lifecycle::{
     Cause, CheckKind, End, Event, InstanceId, KillCause, KillSent, Known, Need, Oom, Provision,
@@ -53,8 +56,8 @@ pub use spec::{
 };
 pub use supervised::features::highest_limit;
 pub use supervised::{
-    DiskRule, RoleDir, Supervised, has_supervisors, linux_unavailable, open, remove_all,
-    user_namespaces_unavailable,
+    DiskRule, ImageMounts, RoleDir, SocketRules, Supervised, has_supervisors, lacks_idmap, linux_unavailable,
+    open, probe_images, remove_all, user_namespaces_unavailable,
 };
 pub use supervision::{
     Answer, Check, ExecEvent, ExecId, ExecSink, ExecSpec, HealthCheck, NotThere, Probe, Stdio, Supervision,
@@ -113,6 +116,18 @@ pub trait Containerizer: Send {
     /// (bytes). Memory that it uses is not taken away: the limit is then what it uses. Of one that has ended or is
     /// unknown nothing happens, and nothing where limits are not enforced.
     fn resize(&mut self, launch: LaunchId, cpus_milli: u64, memory_bytes: u64);
+
+    /// Checks that [`SocketRules`] can be enforced. Blocks.
+    ///
+    /// # Errors
+    /// Why not, and what to do.
+    fn probe_socket_rules(&self) -> Result<(), String> {
+        Err("this containerizer has no socket filter".into())
+    }
+
+    /// Applies rules to running and later containers. `exempt` are the known launches whose roles the policy exempts. The first
+    /// call must precede [`recover`](Self::recover). While the kernel refuses, launches fail and [`Event::Health`] reports it.
+    fn set_socket_rules(&mut self, _rules: SocketRules, _exempt: Vec<LaunchId>) {}
 
     /// Calls `done`, possibly on another thread, once every earlier [`resize`](Self::resize) has raised its limits.
     fn after_resizes(&mut self, done: Box<dyn FnOnce() + Send>) {

@@ -88,6 +88,8 @@ pub struct Options {
     /// A directory whose `hosts` and `resolv.conf` replace the node's for containers without an image. Supervisors mount them
     /// once, so they must be changed in place.
     pub etc_dir: Option<PathBuf>,
+    /// `None` probes for the method when it is first needed.
+    pub image_mounts: Option<crate::ImageMounts>,
     /// The user ids of containers.
     pub users: Users,
     /// The profiles of system calls that tasks may name.

@@ -191,6 +191,7 @@ fn make_roots(dir: &Path) -> Result<(), Box<dyn Error>> {
             layers: layers.clone(),
             upper: writes.then_some(RootUpper::own(upper)),
             ids: (request.body[1] == 1).then_some(IDS),
+            owners: Default::default(),
             usual: Vec::new(),
             files: names.iter().map(file).collect(),
             mounts: Vec::new(),

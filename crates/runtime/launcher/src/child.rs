@@ -268,6 +268,9 @@ fn set_up(plan: &Plan) -> Result<(), Failed> {
     } else if plan.spared {
         step(Step::OomScore, sys::reset_oom_score())?;
     }
+    if plan.apparmor {
+        crate::apparmor::enter();
+    }
     wait_for_gate(plan.status);
     if plan.linux {
         if plan.join >= 0 {

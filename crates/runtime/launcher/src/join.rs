@@ -43,7 +43,16 @@ pub fn join(container: &Container, request: &Request<'_>, call: Option<Call<'_>>
     let parent = own_pidfd.as_ref().map(AsRawFd::as_raw_fd);
     // Never more than a launch as this user would get.
     let capabilities = if request.uid == 0 { container.root_capabilities() } else { capabilities::NONE };
-    let extra = Extra { status, parent, sandbox, join, call, capabilities, ..Extra::default() };
+    let extra = Extra {
+        status,
+        parent,
+        sandbox,
+        join,
+        call,
+        capabilities,
+        apparmor: container.apparmor,
+        ..Extra::default()
+    };
     let prepared = prepare(request, &extra)?;
     let (pid, pidfd) = if linux {
         clone_inside(container, request, &prepared)?

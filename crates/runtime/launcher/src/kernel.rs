@@ -4,7 +4,6 @@
 //! |---|---|---|
 //! | every container | 5.9 | `close_range`; also `clone3` into a cgroup (5.7) and pidfds (5.3) |
 //! | namespaces | 5.12 | `mount_setattr`; also `setns` by pidfd and `hidepid=invisible` (5.8) |
-//! | an image with a user namespace | 5.19 | overlayfs on idmapped layers |
 
 use std::fmt;
 
@@ -18,8 +17,8 @@ pub struct Version(u32, u32);
 pub const PLAIN: Version = Version(5, 9);
 /// The oldest kernel for [`Isolation::Linux`](crate::Isolation::Linux).
 pub const NAMESPACES: Version = Version(5, 12);
-/// The oldest kernel for images with a user namespace. Distributions have backported what they need.
-pub const IMAGES: Version = Version(5, 19);
+/// Before this kernel, any use of the v1 controllers `net_cls` and `net_prio` disables the socket filters of cgroup v2.
+pub const HYBRID_SOCKETS: Version = Version(5, 15);
 
 impl Version {
     /// The running kernel's, if its release starts with two numbers.
@@ -64,7 +63,7 @@ fn check_version(running: Option<Version>, namespaces: bool) -> Result<(), Strin
     let instead =
         if running >= PLAIN { ", or use `--containerizer cgroup`, which does not isolate tasks" } else { "" };
     Err(format!(
-        "the kernel is too old: this is Linux {running}, and Linux {needed} or later is required ({IMAGES} for images). \
+        "the kernel is too old: this is Linux {running}, and Linux {needed} or later is required. \
          Upgrade the kernel{instead}"
     ))
 }

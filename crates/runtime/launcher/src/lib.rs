@@ -36,6 +36,7 @@
 // Everything here is system calls on raw descriptors and memory shared across clone.
 #![allow(unsafe_code)]
 
+mod apparmor;
 mod arena;
 mod bare;
 pub mod beneath;
@@ -50,6 +51,7 @@ mod error;
 mod graft;
 pub mod heap;
 mod hold;
+pub mod host_mounts;
 mod image_user;
 mod init;
 mod join;
@@ -87,9 +89,9 @@ pub use request::{
     SANDBOX_PATH, Sandbox, WindowSize,
 };
 pub use root::{
-    LAYERS_MAX, RootDir, RootFile, RootLink, RootMount, RootSource, RootSpec, RootUpper, Roots,
-    make_read_only,
+    LAYERS_MAX, Owners, RootDir, RootFile, RootLink, RootMount, RootSource, RootSpec, RootUpper, Roots,
+    make_read_only, shift_owners,
 };
 pub use spawn::spawn;
-pub use template::{ETC_FILES, Template, socket_places};
-pub use user_namespace::{IdRange, UserNamespace, detached_mount};
+pub use template::{ETC_FILES, Template, shown_mounts, socket_places};
+pub use user_namespace::{IdRange, UserNamespace, detached_mount, supports_idmap};

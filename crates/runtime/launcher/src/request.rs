@@ -265,6 +265,8 @@ pub(crate) struct Plan {
     pub(crate) has_pid_namespace: bool,
     /// Whether /proc and /sys are left without masks.
     pub(crate) unconfined: bool,
+    /// Whether it enters the empty AppArmor namespace.
+    pub(crate) apparmor: bool,
     pub(crate) parent_pid: i32,
     /// Readable once the parent has ended.
     pub(crate) parent: i32,
@@ -370,6 +372,7 @@ pub(crate) struct Extra<'a> {
     pub(crate) join: Option<i32>,
     pub(crate) call: Option<Call<'a>>,
     pub(crate) capabilities: capabilities::Set,
+    pub(crate) apparmor: bool,
 }
 
 /// Checks the request and copies what the child needs.
@@ -473,6 +476,7 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         linux,
         has_pid_namespace: request.has_pid_namespace(),
         unconfined: request.privileges.unconfined,
+        apparmor: extra.apparmor,
         // SAFETY: getpid cannot fail.
         parent_pid: unsafe { libc::getpid() },
         parent,

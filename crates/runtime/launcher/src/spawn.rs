@@ -12,7 +12,7 @@ use crate::container::Container;
 use crate::error::{Error, Step};
 use crate::request::{Extra, INHERITED_MAX, Isolation, Plan, Prepared, Request, Sandbox, prepare};
 use crate::sys::{self, CloneArgs, Errno};
-use crate::user_namespace::{UserNamespace, detached_mount};
+use crate::user_namespace::{UserNamespace, detached_mount, refuses_idmap};
 
 /// Clones the container's init and returns without waiting for it. [`Container::event`] reports whether the set-up and the
 /// execve succeed.
@@ -50,6 +50,7 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
         parent: Some(parent.as_raw_fd()),
         sandbox,
         mounts,
+        apparmor: crate::apparmor::applies_to(request),
         inherited: inherited.iter().map(AsRawFd::as_raw_fd).collect(),
         capabilities: match request.uid {
             0 => root_capabilities(request),
@@ -102,7 +103,7 @@ fn place_of(
 ) -> Result<OwnedFd, Error> {
     let Some(namespace) = namespace else { return detached_mount(dir, read_only, None) };
     match detached_mount(dir, read_only, Some(namespace)) {
-        Err(error) if matches!(error.errno, libc::EINVAL | libc::EOPNOTSUPP) => {
+        Err(error) if refuses_idmap(error.errno) => {
             let failed = |errno: nix::Error| Error::new(Step::SandboxAttr, errno as i32);
             let stat = nix::sys::stat::fstat(dir).map_err(failed)?;
             // If this was done before, the owner is outside of the namespace's range and `host_id` returns `None`.

@@ -18,6 +18,7 @@ use crate::bare;
 use crate::cgroups::Hierarchies;
 use crate::dev;
 use crate::error::{Error, Step};
+use crate::host_mounts::{self, HostMount};
 use crate::request::{EXECUTOR_PATH, GROUP_PATH, SANDBOX_PATH};
 use crate::seqpacket;
 use crate::spawn::errno_of;
@@ -33,6 +34,15 @@ const SYS_COVERED: [&str; 2] = ["/sys/firmware", "/sys/devices/virtual/powercap"
 /// Places of /sys that are empty directories once they are unmounted. Each mount fewer makes each launch faster.
 const SYS_DETACHED: [&str; 5] =
     ["/sys/kernel/debug", "/sys/kernel/tracing", "/sys/kernel/security", "/sys/fs/bpf", "/sys/fs/pstore"];
+/// Where other container runtimes mount the roots and volumes of their containers.
+const RUNTIMES: [&str; 6] = [
+    "/var/lib/docker",
+    "/var/lib/containerd",
+    "/var/lib/containers",
+    "/var/lib/kubelet",
+    "/var/lib/lxd",
+    "/var/lib/incus",
+];
 const OWN_NAMESPACES: &str = "/proc/self/ns";
 /// The files of /etc that [`Template::build_with`] replaces.
 pub const ETC_FILES: [&str; 2] = ["hosts", "resolv.conf"];
@@ -49,6 +59,7 @@ pub struct Template {
     bare: OwnedFd,
     null: OwnedFd,
     cgroups: Hierarchies,
+    pub(crate) has_apparmor: bool,
 }
 
 impl Template {
@@ -81,7 +92,9 @@ impl Template {
         while unsafe { libc::waitpid(pid, std::ptr::null_mut(), 0) } == -1 && sys::errno() == libc::EINTR {}
         match seqpacket::recv(own.as_fd()) {
             Ok(Some(answer)) => match <[OwnedFd; 3]>::try_from(answer.descriptors) {
-                Ok([namespace, null, bare]) => Ok(Template { namespace, bare, null, cgroups }),
+                Ok([namespace, null, bare]) => {
+                    Ok(Template { namespace, bare, null, cgroups, has_apparmor: crate::apparmor::prepare() })
+                }
                 Err(_) => Err(decode_error(&answer.body)),
             },
             _ => Err(failed(libc::ECHILD)),
@@ -146,8 +159,11 @@ fn build_here(covers: &[PathBuf], etc: Option<&Path>, cgroups: &Hierarchies) -> 
     for place in ["/run", "/mnt", "/proc", "/dev", "/tmp", "/sys"] {
         require_directory(place)?;
     }
+    let mounts = host_mounts::list();
     enter_read_only_root()?;
     let etc_files = ETC_FILES.map(|name| etc_file(etc, name));
+    // A mount that is only covered would keep its file system in use after the host has unmounted it.
+    host_mounts::detach(mounts.iter().filter(|mount| is_left_out(&mount.point, &dirs)));
     for place in REPLACED.iter().chain(&SYS_DETACHED) {
         detach_all(place)?;
     }
@@ -195,6 +211,18 @@ fn cover_dirs(extra: &[PathBuf]) -> Result<BTreeSet<PathBuf>, Error> {
 
 fn replaced(path: &Path) -> bool {
     REPLACED.iter().any(|place| path.starts_with(place))
+}
+
+fn is_left_out(point: &Path, covers: &BTreeSet<PathBuf>) -> bool {
+    let is_of_runtime =
+        point.parent().is_some_and(|parent| RUNTIMES.iter().any(|dir| parent.starts_with(dir)));
+    is_of_runtime || replaced(point) || covers.iter().any(|dir| point.starts_with(dir))
+}
+
+/// The removable mounts of the host that a template would have.
+pub fn shown_mounts<'a>(mounts: &'a [HostMount], covers: &[PathBuf]) -> Vec<&'a HostMount> {
+    let covers = cover_dirs(covers).unwrap_or_default();
+    host_mounts::removable(mounts).filter(|mount| !is_left_out(&mount.point, &covers)).collect()
 }
 
 /// What a template built now would hide because of unix sockets: directories, and single sockets in directories that tasks

@@ -214,3 +214,18 @@ pub fn detached_mount(
     sys::mount_setattr(fd, false, set, idmap).map_err(|errno| Error::new(Step::SandboxAttr, errno))?;
     Ok(mount)
 }
+
+/// Whether an error of mount_setattr(2) means that the mount cannot be idmapped. EPERM comes from early kernels of RHEL 9,
+/// and for a mount that is idmapped already.
+pub(crate) fn refuses_idmap(errno: sys::Errno) -> bool {
+    matches!(errno, libc::EINVAL | libc::EOPNOTSUPP | libc::EPERM)
+}
+
+/// Tries an idmapped mount of a directory. `None` if the attempt failed for another reason.
+pub fn supports_idmap(dir: &std::path::Path, range: IdRange) -> Option<bool> {
+    let (dir, users) = (fs::File::open(dir).ok()?, UserNamespace::for_mounts(range).ok()?);
+    match detached_mount(dir.as_fd(), true, Some(&users)) {
+        Ok(_) => Some(true),
+        Err(error) => refuses_idmap(error.errno).then_some(false),
+    }
+}

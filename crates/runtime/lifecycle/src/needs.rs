@@ -73,8 +73,8 @@ impl Need {
             // Their files belong to the user ids, and only empty directories can be given a limit.
             Self::Root | Self::Sandbox => &[Self::Cgroup, Self::Disk],
             Self::Downloads => &[Self::Sandbox],
-            // Last, because its ports lead nowhere until the program runs.
-            Self::Network => &[Self::Sandbox, Self::Downloads],
+            // Last, because its ports lead nowhere until the program runs, and its mounts may use the root's owner layers.
+            Self::Network => &[Self::Root, Self::Sandbox, Self::Downloads],
         }
     }
 }

@@ -29,8 +29,8 @@ use proffer_wire::from_proto::check_spec;
 const SANDBOX: &str = "/mnt/proffer/sandbox";
 /// Where Mesos put the sandbox of a container with an image. Many definitions spell it out.
 const MESOS_SANDBOX: &str = "/mnt/mesos/sandbox";
-/// Servers in images expect more open files than 1,024. This is the kernel's default hard limit, so no agent refuses it.
-const IMAGE_OPEN_FILES: u64 = 4_096;
+/// The soft limit with an image, for definitions with the defaults of 0.5.
+const OPEN_FILES_0_5: u64 = 4_096;
 pub(crate) const APP_ID: &str = "MARATHON_APP_ID";
 /// Marathon leaves longer labels out of the environment.
 const LABEL_BYTES_MAX: usize = 512;
@@ -117,13 +117,13 @@ pub(crate) fn build(
     ports: &[u16],
     contained: bool,
 ) -> Result<Vec<TaskSpec>, Invalid> {
-    instance(&service.spec, service.last_config_change_at, number, ports, contained)
+    instance(&service.spec, service.last_config_change_at, number, ports, contained, service.has_0_6_defaults)
 }
 
 /// The spec of a job's tasks. It has no DNS names. As under Metronome, it has an app's variables, but [`APP_ID`] is set at launch.
 pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> Result<TaskSpec, Invalid> {
     let (spec, policy) = definition.meaning().map_err(Clone::clone)?;
-    let tasks = instance(spec, Version(0), 0, &[], contained);
+    let tasks = instance(spec, Version(0), 0, &[], contained, definition.has_0_6_defaults);
     let mut task = tasks.map_err(|invalid| definition.job.relocate(invalid))?.swap_remove(0);
     let is_own = |name: &str| spec.as_app().is_some_and(|app| app.env.contains_key(name));
     task.env.retain(|name, _| !(name == APP_ID || name.starts_with("MARATHON_APP_LABEL")) || is_own(name));
@@ -163,7 +163,7 @@ pub(crate) fn sample(spec: &Spec) -> Result<Vec<TaskSpec>, Invalid> {
         0 => free.next().unwrap_or(0),
         fixed => fixed,
     };
-    instance(spec, Version(0), 0, &ports.iter().map(number).collect::<Vec<_>>(), true)
+    instance(spec, Version(0), 0, &ports.iter().map(number).collect::<Vec<_>>(), true, true)
 }
 
 fn instance(
@@ -172,6 +172,7 @@ fn instance(
     number: u16,
     hosts: &[u16],
     contained: bool,
+    has_0_6_defaults: bool,
 ) -> Result<Vec<TaskSpec>, Invalid> {
     let bridge = spec.is_bridge();
     let bound = spec.ports().into_iter().zip(hosts).map(|(port, &host)| {
@@ -188,6 +189,7 @@ fn instance(
         membership: membership(spec)?,
         network: network_options(spec),
         contained,
+        open_files: if has_0_6_defaults { proffer_types::limits::IMAGE_OPEN_FILES } else { OPEN_FILES_0_5 },
         ports: bound.collect(),
     };
     match spec {
@@ -281,6 +283,7 @@ struct Context<'a> {
     network: Option<Box<NetworkOptions>>,
     /// Whether the agent's isolation mounts the sandbox at [`SANDBOX`].
     contained: bool,
+    open_files: u64,
     ports: Vec<Bound<'a>>,
 }
 
@@ -401,7 +404,7 @@ impl Context<'_> {
         pull: Option<&PullConfig>,
     ) -> Result<(), Invalid> {
         image.clone_into(&mut container.image);
-        container.rlimits.insert(Rlimit::Nofile, RlimitValue { soft: IMAGE_OPEN_FILES, hard: None });
+        container.rlimits.insert(Rlimit::Nofile, RlimitValue { soft: self.open_files, hard: None });
         if let Some(pull) = pull {
             let (role, name) = self.secret(&pull.secret)?;
             container.pull_secret = Some(PullSecret { role, name });

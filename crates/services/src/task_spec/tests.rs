@@ -397,3 +397,15 @@ fn a_job_has_the_variables_of_an_app() {
     let large = task((0..200).map(|n| (format!("l{n}"), "x".repeat(500))).collect());
     assert_env(&validated(large).unwrap(), &[memory]);
 }
+
+#[test]
+fn the_limit_of_open_files_follows_the_stored_defaults() {
+    for (has_0_6_defaults, soft) in [(false, 4_096), (true, 65_536)] {
+        let app = spec(json!({"container": {"docker": {"image": "nginx"}}}));
+        let service = Service { has_0_6_defaults, ..Service::new(app, Version(1)) };
+        assert_eq!(
+            build(&service, 0, &[31_000], true).unwrap()[0].container.rlimits[&Rlimit::Nofile].soft,
+            soft
+        );
+    }
+}

@@ -1,5 +1,7 @@
 //! What is wrong or unusual on an agent's node.
 
+use std::collections::BTreeMap;
+
 use super::firewall::Chain;
 use crate::limits::NAME_BYTES_MAX;
 use crate::network::Ipv4Net;
@@ -18,9 +20,21 @@ pub struct Conditions {
     pub reservations_withheld: bool,
     /// Why devices are not offered.
     pub device_problems: Vec<String>,
+    /// The features that failed their test on the node, each with the cause and a remedy.
+    pub missing_features: BTreeMap<String, String>,
     /// The chains that drop container traffic.
     pub firewall_drops: Vec<Chain>,
     pub underlay: Underlay,
+}
+
+impl Conditions {
+    /// A sentence to append to a message, if the agent reports why it lacks one of these features.
+    pub fn explain_missing(&self, host: &str, features: &[&str]) -> Option<String> {
+        features
+            .iter()
+            .find_map(|name| self.missing_features.get(*name))
+            .map(|why| format!(". On {host}, {why}"))
+    }
 }
 
 /// What the overlay needs to know of the node's own network.

@@ -8,7 +8,7 @@ use crate::agent::firewall::Chain;
 use crate::agent::{Conditions, DEVICE_PROBLEMS_MAX, Underlay, one_line};
 use crate::host_access::Consent;
 use crate::limits::NAME_BYTES_MAX;
-use crate::{AgentInfo, AttributeValue, Role};
+use crate::{AgentInfo, AttributeValue, Role, level};
 
 const CANNOT_START: &str = "cannot_start_tasks";
 const HOLD_MORE: &str = "tasks_hold_more";
@@ -16,6 +16,8 @@ const WITHHELD: &str = "reservations_withheld";
 const WITHHELD_TEXT: &str = "reserved resources are not offered until `proffer admin finish-upgrade`";
 /// Followed by a number from 1.
 const DEVICE_PROBLEM: &str = "device_problem.";
+/// Followed by the name of a feature.
+const MISSING_FEATURE: &str = "missing_feature.";
 /// Lists chains as in `docker ip filter FORWARD; nft inet filter forward`.
 const FIREWALL: &str = "firewall_drops";
 const MTU: &str = "network_mtu";
@@ -55,6 +57,17 @@ impl AgentInfo {
 pub fn is_reserved(name: &str) -> bool {
     [CANNOT_START, HOLD_MORE, WITHHELD, FIREWALL, MTU, OVERLAPS, FAILURE].contains(&name)
         || name.starts_with(DEVICE_PROBLEM)
+        || name.starts_with(MISSING_FEATURE)
+}
+
+/// Whether the log has fields for all of an agent's conditions at this cluster version.
+pub fn fits_fields(info: &AgentInfo, level: u32) -> bool {
+    level >= if info.conditions.missing_features.is_empty() { level::V0_5 } else { level::V0_6 }
+}
+
+/// Why an agent with these published attributes lacks a feature, if it reports that.
+pub fn why_missing<'a>(attributes: &'a BTreeMap<String, String>, feature: &str) -> Option<&'a String> {
+    attributes.get(&format!("{MISSING_FEATURE}{feature}"))
 }
 
 /// Fills in the fields from what the agent publishes, which does not change. Fields that are already set lose what the old
@@ -125,6 +138,10 @@ pub fn conditions(attributes: &Attributes) -> Conditions {
         tasks_hold_more: list(HOLD_MORE, ", ").map(str::to_owned).collect(),
         reservations_withheld: attributes.contains_key(WITHHELD),
         device_problems: device_problem_names().map_while(|name| text(&name).cloned()).collect(),
+        missing_features: attributes
+            .keys()
+            .filter_map(|name| Some((name.strip_prefix(MISSING_FEATURE)?.to_owned(), text(name)?.clone())))
+            .collect(),
         firewall_drops: list(FIREWALL, "; ").filter_map(chain).collect(),
         underlay: Underlay {
             mtu: mtu.and_then(|milli| u32::try_from(milli / 1_000).ok()),
@@ -149,6 +166,12 @@ fn attributes(conditions: &Conditions) -> Attributes {
         .into_iter()
         .filter_map(|(name, text)| text.map(|text| (name.to_owned(), text)))
         .chain(devices.map(|(text, name)| (name, text.clone())))
+        .chain(
+            conditions
+                .missing_features
+                .iter()
+                .map(|(name, why)| (format!("{MISSING_FEATURE}{name}"), why.clone())),
+        )
         .map(|(name, text)| (name, AttributeValue::Text(one_line(&text))))
         .chain(mtu.map(|mtu| (MTU.to_owned(), AttributeValue::Milli(i64::from(mtu) * 1_000))))
         .collect()

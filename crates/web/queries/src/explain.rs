@@ -490,6 +490,11 @@ pub fn agent(view: &View, agent: &Agent, verdicts: &[(FrameworkId, Verdict)]) ->
         let title = format!("It takes no tasks of the network {}", network.name);
         explanation.causes.push(cause("network", None, &title, &format!("On this node, {obstacle}.")));
     }
+    for (feature, why) in &agent.info.conditions.missing_features {
+        let title = format!("It lacks the feature {feature}");
+        explanation.summary.push_str(&format!(" {title}."));
+        explanation.causes.push(cause("feature", None, &title, &format!("On this node, {why}.")));
+    }
     for problem in &agent.info.conditions.device_problems {
         explanation.causes.push(cause(
             "device",

@@ -187,7 +187,13 @@ fn check_features(registry: &Seen, spec: &TaskSpec) -> Result<(), Problem> {
     if lacking.is_empty() || registry.agents_len() == 0 {
         return Ok(());
     }
-    let detail = format!("no agent has the features that the task needs ({})", lacking.join(", "));
+    let cause =
+        registry.agents().find_map(|it| it.info.conditions.explain_missing(&it.info.hostname, &lacking));
+    let detail = format!(
+        "no agent has the features that the task needs ({}){}",
+        lacking.join(", "),
+        cause.unwrap_or_default()
+    );
     Err(Problem::new(400, ErrorReason::FeatureUnknown, detail)
         .advice("`proffer agent show` lists an agent's features"))
 }

@@ -59,6 +59,10 @@ pub(super) fn conditions(
     let overlaps = each(given.network_overlaps, at, "network_overlaps", problems, |text, at, problems| {
         text.parse().ok().or_else(|| problems.invalid(*at, "must be a subnet such as 10.0.0.0/8"))
     })?;
+    let missing = Vec::from_iter(given.missing_features);
+    let missing = each(missing, at, "missing_features", problems, |(name, why), at, problems| {
+        Some((display_name(name, *at, problems)?, display_name(why, *at, problems)?))
+    })?;
     let mut texts =
         |list, name| each(list, at, name, problems, |text, at, problems| display_name(text, *at, problems));
     let chain = |it: &pb::FirewallChain| Chain::new(&it.tool, &it.family, &it.table, &it.name);
@@ -67,6 +71,7 @@ pub(super) fn conditions(
         tasks_hold_more: texts(given.tasks_hold_more, "tasks_hold_more")?,
         reservations_withheld: given.reservations_withheld,
         device_problems: texts(given.device_problems, "device_problems")?,
+        missing_features: missing.into_iter().collect(),
         firewall_drops: given.firewall_drops.iter().map(chain).collect(),
         underlay: Underlay { mtu: given.network_mtu, overlaps, failure },
     }))

@@ -25,6 +25,7 @@ pub(super) fn conditions(given: &Conditions) -> pb::AgentConditions {
         tasks_hold_more: given.tasks_hold_more.clone(),
         reservations_withheld: given.reservations_withheld,
         device_problems: given.device_problems.clone(),
+        missing_features: given.missing_features.clone(),
         firewall_drops: given.firewall_drops.iter().map(chain).collect(),
         network_mtu: given.underlay.mtu,
         network_overlaps: given.underlay.overlaps.iter().map(ToString::to_string).collect(),

@@ -209,7 +209,7 @@ pub(crate) fn agent_info(info: &AgentInfo, level: u32) -> pb::AgentInfo {
             AttributeValue::Milli(milli) => Value::Milli(*milli),
         }),
     };
-    let has_fields = level >= level::V0_5;
+    let has_fields = proffer_types::legacy::agent::fits_fields(info, level);
     let (attributes, features) = match has_fields {
         true => (Cow::Borrowed(&info.attributes), Cow::Borrowed(&info.features)),
         false => (info.published_attributes(), info.published_features()),

@@ -33,6 +33,7 @@ fn typed() -> AgentInfo {
             tasks_hold_more: vec!["cpus".into(), "mem".into()],
             reservations_withheld: true,
             device_problems: vec!["no driver".into(), "a bad spec".into()],
+            missing_features: Default::default(),
             firewall_drops: vec![
                 Chain::new("docker", "ip", "filter", "FORWARD"),
                 Chain::new("nft", "inet", "a b", "c"),
@@ -140,4 +141,16 @@ fn a_hello_with_an_invalid_field_is_refused() {
     refused("network_failure", |info| {
         info.conditions.as_mut().unwrap().network_failure = Some("x".repeat(999))
     });
+}
+
+#[test]
+fn missing_features_are_attributes_until_the_upgrade() {
+    let mut info = typed();
+    info.conditions.missing_features.insert("images".into(), "no overlayfs".into());
+    assert_eq!(received(info.clone(), |_| {}), Ok(info.clone()));
+    for level in [level::V0_4, level::V0_5, level::V0_6] {
+        let bytes = logged(info.clone(), level);
+        assert_eq!(read(&bytes), info);
+        assert_eq!(String::from_utf8_lossy(&bytes).contains("missing_feature.images"), level < level::V0_6);
+    }
 }

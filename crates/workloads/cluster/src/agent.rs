@@ -73,6 +73,13 @@ pub enum AgentState {
 }
 
 impl Agent {
+    /// A colon and the cause, if it reports why it lacks a feature.
+    pub fn why_missing(&self, feature: &str) -> String {
+        proffer_types::legacy::agent::why_missing(&self.attributes, feature)
+            .map(|why| format!(": {why}"))
+            .unwrap_or_default()
+    }
+
     pub fn has_gpus(&self) -> bool {
         self.total.values().any(|amounts| amounts.scalar_array()[crate::resources::GPUS] > 0)
     }

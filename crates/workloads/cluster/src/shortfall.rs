@@ -128,7 +128,7 @@ impl<'a> Misses<'a> {
                 format!("constraint {it}: the other instances are not on {}", value(it))
             }
             Short::Spread(it) => format!("constraint {it}: no further instance on {}", value(it)),
-            Short::Feature(name) => format!("the agent lacks the feature {name}"),
+            Short::Feature(name) => format!("the agent lacks the feature {name}{}", agent.why_missing(name)),
             Short::Consent(consent) => format!("the agent does not {}", consent.lack()),
             Short::Mount(name) => format!("the agent has no usable volume {name}"),
             Short::Unreachable => "the agent is unreachable".into(),

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use proffer_launcher::kernel::{HYBRID_SOCKETS, Version};
 use proffer_types::{FrameworkId, LaunchId};
 
 use super::former::{self, Former};
@@ -197,11 +198,11 @@ impl Tree {
         }
         // Containers that ask for no huge pages share a group in which none are allowed. That is not needed if the machine has
         // none. Huge pages that are configured later are taken into account when the agent is restarted.
-        if let Some(own) = own_of("hugetlb").filter(|_| hugetlb::any()) {
+        if let Some(own) = own_of("hugetlb").filter(|_| unified.is_none() && hugetlb::any()) {
             let all = own.join(CONTAINERS);
             make(&all)?;
             let none = Default::default();
-            hugetlb::set(&all, &rules.huge_page_sizes, &none, self.layout.speaks_v2("hugetlb"))?;
+            hugetlb::set(&all, &rules.huge_page_sizes, &none, false)?;
             rules.common.push(Common::open(all)?);
         }
         rules.name_missing(&self.layout);
@@ -371,6 +372,12 @@ impl Tree {
         [launch].iter().chain(kin).find_map(had).or_else(|| slots.free_ids(framework, users))
     }
 
+    /// The first id of each container that has a user namespace.
+    pub(crate) fn ranges(&self) -> Vec<(LaunchId, u32)> {
+        let slots = self.slots();
+        slots.launches().filter_map(|launch| Some((launch, slots.get(launch)?.ids?))).collect()
+    }
+
     /// Whether a container has a user namespace.
     pub(crate) fn has_ids(&self, launch: LaunchId) -> bool {
         self.slots().get(launch).is_some_and(|holding| holding.ids.is_some())
@@ -537,6 +544,26 @@ impl Tree {
         former.chain([self.supervisors()]).collect()
     }
 
+    /// The groups of the v2 tree that have all containers below them.
+    pub(crate) fn v2_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        let former = self.former.iter().map(|former| former.own.clone()).filter(|dir| dir.exists());
+        self.layout.v2_root().map(|root| self.dir_in(root)).into_iter().chain(former)
+    }
+
+    /// Why the sockets of containers cannot be filtered, and what to do.
+    pub(crate) fn probe_sockets(&self) -> Result<(), String> {
+        let dir = self.supervisors().v2_dir().ok_or(
+            "no writable cgroup v2 tree is mounted; mount one at /sys/fs/cgroup/unified, or boot with cgroup v2",
+        )?;
+        if !self.layout.is_v2() && Version::running().is_some_and(|it| it < HYBRID_SOCKETS) {
+            return Err(format!("cgroup v1 needs Linux {HYBRID_SOCKETS} for it; boot with cgroup v2"));
+        }
+        let probed = make(&dir).and_then(|()| super::Programs::probe(&dir));
+        probed.map_err(|error| {
+            format!("{}; use a kernel with CONFIG_CGROUP_BPF, and allow the agent bpf(2)", chain(&error))
+        })
+    }
+
     fn dir_in(&self, root: &Path) -> PathBuf {
         root.join(TOP).join(&self.instance)
     }
@@ -609,6 +636,7 @@ impl Tree {
             // Fails if another agent has a group there.
             let _ = fs::remove_dir(&top);
         }
+        let _ = self.layout.private_v2().map(fs::remove_dir);
         self.remove_former();
         former::forget(self.slots().dir());
         self.slots().remove_dir();

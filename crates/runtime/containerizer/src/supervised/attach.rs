@@ -21,6 +21,7 @@ use rustix::io::Errno;
 
 use super::devices::is_in_dev;
 use super::disk::DiskLimits;
+use super::owner_layers::OwnerLayers;
 use super::role_dirs::{HostDirs, RoleDir};
 use super::volumes::{self, Own};
 use crate::cgroup::{name, parse};
@@ -30,7 +31,10 @@ use crate::{ContainerSpec, Error, ImageFiles, NamedAddress, Options, Secret, Vol
 /// Makers of what containers have of their own. Most nodes never need one of them, so each is opened when it is first needed.
 pub(super) struct Attachments {
     /// Where the writable layers are.
-    layers: PathBuf,
+    pub(super) layers: PathBuf,
+    pub(super) owners: OwnerLayers,
+    /// Whether sandboxes can be idmapped, once that is known.
+    pub(super) has_idmap: Option<bool>,
     /// Each launch's own directories there.
     own: BTreeMap<LaunchId, Vec<PathBuf>>,
     /// In the names of the layers that this life of the agent makes.
@@ -62,6 +66,8 @@ impl Attachments {
             .inspect_err(|error| tracing::warn!(%error, "start the thread that removes containers' files"));
         Self {
             layers: options.work_dir.join("layers"),
+            owners: OwnerLayers::default(),
+            has_idmap: None,
             own: BTreeMap::new(),
             life: getrandom::u64().expect("the kernel has random numbers"),
             made: 0,
@@ -84,6 +90,11 @@ impl Attachments {
         for layer in self.own.remove(&launch).into_iter().flatten() {
             self.discard(layer);
         }
+    }
+
+    /// Removes the unused owner layers that are not worth keeping, or `all` unused ones.
+    pub(super) fn evict_owners(&mut self, all: bool) {
+        self.owners.evict(std::time::Instant::now(), all).into_iter().for_each(|dir| self.discard(dir));
     }
 
     /// A new name each time, so that what is being removed is never taken for the next.
@@ -158,6 +169,7 @@ impl Attachments {
             &dirs,
             &self.services_program,
             self.roots.as_ref().expect("it was made above"),
+            &self.owners,
         )
     }
 
@@ -180,6 +192,7 @@ impl Attachments {
             layers: image.layers.clone(),
             upper: Some(upper),
             ids: own.ids,
+            owners: self.owners.of(spec.launch, &image.layers),
             usual: image.usual.iter().map(file).collect(),
             files: image.files.iter().map(file).collect(),
             dirs: image
@@ -252,8 +265,8 @@ impl Attachments {
         let _ = self.remover.send(layer);
     }
 
-    /// The launches that have a layer. To be called before any root is made.
-    pub(super) fn list_layers(&mut self) -> Vec<LaunchId> {
+    /// The launches that have a layer. To be called before any root is made, with the first id of each container.
+    pub(super) fn list_layers(&mut self, ranges: &[(LaunchId, u32)]) -> Vec<LaunchId> {
         for entry in fs::read_dir(&self.layers).into_iter().flatten().flatten() {
             let name = entry.file_name().to_string_lossy().into_owned();
             let (launch, suffix) = name.split_once('.').unwrap_or((&name, ""));
@@ -261,8 +274,8 @@ impl Attachments {
                 // The first releases renamed a layer before they removed it.
                 Some(_) if suffix.starts_with("gone-") => self.discard(entry.path()),
                 Some(launch) => self.own.entry(launch).or_default().push(entry.path()),
-                // Not ours: the work directory may be shared, or a disk with volumes be mounted here.
-                None => {}
+                // It may not be ours: the work directory may be shared, or a disk with volumes be mounted here.
+                None => self.owners.adopt(entry.path(), ranges),
             }
         }
         self.own.keys().copied().collect()
@@ -289,7 +302,8 @@ impl Attachments {
 
     /// Removes what all launches have left, and what the node has for networks.
     pub(super) fn remove_all(mut self) {
-        self.list_layers().into_iter().for_each(|launch| self.remove_layer(launch));
+        self.list_layers(&[]).into_iter().for_each(|launch| self.remove_layer(launch));
+        self.evict_owners(true);
         self.remove_shared_files();
         self.disk.list().into_iter().for_each(|launch| self.disk.release(launch));
         self.list_networks().into_iter().for_each(|launch| self.release_network(launch));
@@ -383,7 +397,7 @@ pub(super) fn root_error(error: proffer_launcher::Error) -> Error {
         Errno::NOENT if error.step == Step::RootMount => {
             Some("it is in another volume, which has no mount point for it; create that first")
         }
-        Errno::INVAL if error.step == Step::RootMount => Some(
+        Errno::INVAL | Errno::PERM if error.step == Step::RootMount => Some(
             "its file system, or one that is mounted below it, does not support idmapped mounts (NFS and most FUSE \
              file systems do not); choose a directory without such mounts, or set `container.users` to HOST",
         ),
@@ -397,7 +411,7 @@ pub(super) fn root_error(error: proffer_launcher::Error) -> Error {
     }
 }
 
-fn network_error(error: proffer_network::Error) -> Error {
+pub(super) fn network_error(error: proffer_network::Error) -> Error {
     match error.is_invalid_request() {
         true => Error::Refused { field: "container.network".into(), why: chain(&error) },
         false => Error::System {

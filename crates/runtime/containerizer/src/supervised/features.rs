@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use proffer_types::container::{Network, Rlimit, RlimitValue, UserNamespace};
+use proffer_types::limits::IMAGE_OPEN_FILES;
 use proffer_wire::supervisor::v1::{Limit, LimitKind};
 use prost::bytes::Bytes;
 use rustix::process::{Resource, getrlimit};
@@ -22,7 +23,15 @@ pub(super) struct Features {
 /// Checks it; what cannot be had is refused, by its field. `sandbox` is where a plain process finds its own.
 pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> Result<Features, Error> {
     let container = &spec.container;
-    let limits = container.rlimits.iter().map(|(kind, value)| limit(*kind, *value, spec));
+    let mut rlimits = container.rlimits.clone();
+    if spec.image.is_some() {
+        let usual = RlimitValue { soft: IMAGE_OPEN_FILES, hard: None };
+        let files = rlimits.entry(Rlimit::Nofile).or_insert(usual);
+        if *files == usual {
+            files.soft = files.soft.min(highest_limit(Rlimit::Nofile));
+        }
+    }
+    let limits = rlimits.into_iter().map(|(kind, value)| limit(kind, value, spec));
     let limits = limits.collect::<Result<_, _>>()?;
     if options.isolation != Isolation::Linux {
         let unlimited = options.isolation == Isolation::Process;

@@ -101,6 +101,7 @@ impl Machine {
             self.health.lock = RuntimeLock::take(&self.dirs)?;
         }
         self.confinement.write_missing()?;
+        self.socket_rules.iter_mut().try_for_each(|rules| rules.repair())?;
         let lost: Vec<_> = node.serving().filter(|(instance, _)| !self.dirs.has_files(*instance)).collect();
         let tasks: usize = lost.iter().map(|(_, tasks)| tasks).sum();
         if tasks > 0 {
@@ -129,6 +130,7 @@ impl Machine {
     fn make_room(&mut self) -> Option<String> {
         let lack = [&self.dirs.work, &self.dirs.runtime].into_iter().find_map(|dir| lack_of_room(dir));
         let was_full = std::mem::replace(&mut self.health.was_full, lack.is_some());
+        self.attachments.evict_owners(lack.is_some());
         lack.as_ref()?;
         self.collect(GcPolicy::default());
         lack.filter(|_| was_full)
@@ -136,6 +138,7 @@ impl Machine {
 
     /// The disk has no room for a launch.
     pub(super) fn on_full_disk(&mut self) {
+        self.attachments.evict_owners(true);
         self.collect(GcPolicy::default());
         self.health.check_at = self.health.check_at.min(Instant::now() + PERIOD_IN_TROUBLE);
     }

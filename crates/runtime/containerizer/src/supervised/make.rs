@@ -2,22 +2,25 @@
 
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use proffer_launcher::{IdRange, make_read_only};
+use proffer_launcher::{IdRange, make_read_only, shift_owners, supports_idmap};
 use proffer_lifecycle::{Input, Need, Request, Size, Unfit};
 use proffer_types::container::Network;
 use proffer_types::{LaunchId, Reason};
 use proffer_wire::supervisor::v1::{Descriptor, Graft};
 
 use super::attach::{add_host, root_error};
+use super::confine::Confinement;
 use super::devices;
 use super::features::{self, Features};
 use super::grafts::{self, Sandbox};
 use super::listeners;
 use super::machine::Machine;
 use super::moved::Moving;
+use super::owner_layers::Interest;
+use super::probe::{ImageMounts, probe_images};
 use super::user::Account;
 use super::volumes::Own;
 use crate::cgroup::Room;
@@ -32,6 +35,8 @@ pub(super) struct Parts {
     granted: Option<Granted>,
     pub(super) descriptors: Vec<(Descriptor, Arc<OwnedFd>)>,
     moving: Option<Moving>,
+    /// The owner layers that its root waits for.
+    awaited: Vec<Interest>,
     /// Its address in a bridge network, until that is in its /etc/hosts.
     address: Option<Ipv4Addr>,
     /// Its bridge network, and its address there.
@@ -53,6 +58,10 @@ impl Parts {
         self.granted.as_ref().expect("the cgroup is made first")
     }
 
+    fn ids(&self) -> Option<IdRange> {
+        self.granted().ids.map(|first| IdRange { first, count: Users::RANGE })
+    }
+
     fn connect(&mut self, network: Arc<OwnedFd>, address: Option<Ipv4Addr>) -> Result<(), Error> {
         super::sysctls::apply(&network, &self.spec.options.sysctls)?;
         self.bridge = address.map(|address| (network.clone(), address));
@@ -67,7 +76,7 @@ impl Parts {
         volumes.any(|volume| matches!(volume.files, VolumeFiles::Sandbox(_) | VolumeFiles::Group(_)))
     }
 
-    /// Puts its address into its /etc/hosts once it has both a root and a network, which are made in either order.
+    /// Puts its address into its /etc/hosts once it has both a root and a network. A late root is made after the network.
     /// Only then can the root become read-only.
     fn complete_root(&mut self) -> Result<(), Error> {
         let root = self.descriptors.iter().find(|(what, _)| *what == Descriptor::Root);
@@ -93,7 +102,7 @@ impl Machine {
                     || spec.image.as_ref().is_some_and(|image| !image.volumes.is_empty()));
             let is_needed = |need: &Need| match need {
                 Need::Disk => self.attachments.disk.is_for(&spec),
-                Need::Root => spec.image.is_some(),
+                Need::Root => images_of(&spec).next().is_some(),
                 Need::Downloads => spec.files.is_some(),
                 Need::Network => {
                     spec.container.network != Network::Host || has_mounts || !spec.listeners.is_empty()
@@ -110,6 +119,7 @@ impl Machine {
                 granted: None,
                 descriptors: Vec::new(),
                 moving: None,
+                awaited: Vec::new(),
                 address: None,
                 bridge: None,
                 grafts: Vec::new(),
@@ -128,7 +138,7 @@ impl Machine {
                 let (sandbox, tmp) = (self.dirs.sandbox(launch), self.dirs.logs(launch).join("tmp"));
                 self.attachments.limit(&parts.spec, &sandbox, &tmp).map_err(Unfit::from)
             }
-            Need::Root => self.begin_root(&parts).map_err(Unfit::from),
+            Need::Root => self.begin_owners(&mut parts).map_err(Unfit::from),
             Need::Sandbox => self.make_sandbox(&mut parts).map_err(Unfit::from),
             Need::Downloads => self.begin_moving(&mut parts).map_err(Unfit::from),
             Need::Network => self.make_network(&mut parts).and_then(|()| Ok(self.finish(&mut parts)?)),
@@ -165,6 +175,7 @@ impl Machine {
         }
         let nodes = devices::nodes(spec)?;
         parts.descriptors = self.confinement.make(spec, ids, &nodes)?;
+        self.socket_rules.iter_mut().try_for_each(|rules| rules.admit(spec.launch, &spec.role))?;
         let dev = devices::tree(spec, nodes, account, ids)?;
         parts.descriptors.extend(dev.map(|dev| (Descriptor::Dev, Arc::new(dev))));
         if let Some(image) = &mut parts.spec.image {
@@ -177,12 +188,51 @@ impl Machine {
         Ok(())
     }
 
+    /// Has the missing owner layers made, on a thread of their own: a large image must delay no other launch.
+    fn begin_owners(&mut self, parts: &mut Parts) -> Result<(), Error> {
+        let Some(ids) = parts.ids() else { return self.begin_root(parts) };
+        if self.image_mounts()? == ImageMounts::Idmapped {
+            return self.begin_root(parts);
+        }
+        let (launch, attachments) = (parts.spec.launch, &mut self.attachments);
+        let roots = attachments.roots()?.clone();
+        let pending = images_of(&parts.spec)
+            .filter_map(|layers| attachments.owners.hold(launch, layers, ids, &attachments.layers));
+        let (builds, awaited): (Vec<_>, Vec<_>) = pending.unzip();
+        if builds.is_empty() {
+            return self.begin_root(parts);
+        }
+        parts.awaited = awaited;
+        let reply = self.replies.expect(launch, Need::Root);
+        // Without a thread, the dropped reply reports the failure.
+        let _ = std::thread::Builder::new().name("owners".into()).spawn(move || {
+            let made = builds.into_iter().try_for_each(|build| build.run(&roots));
+            reply.send(made.map(|()| None).map_err(root_error));
+        });
+        Ok(())
+    }
+
+    fn image_mounts(&mut self) -> Result<ImageMounts, Error> {
+        let options = &mut self.options;
+        let method =
+            options.image_mounts.map_or_else(|| probe_images(&options.work_dir, &options.users, None), Ok);
+        let failed = |why| Error::System { operation: "mount an image", source: std::io::Error::other(why) };
+        Ok(*options.image_mounts.insert(method.map_err(failed)?))
+    }
+
+    /// The launch's range, if its sandbox cannot be idmapped, so that the files in it need their ids on the host.
+    fn unmapped_ids(&mut self, parts: &Parts) -> Option<IdRange> {
+        let (ids, has_idmap) = (parts.ids()?, &mut self.attachments.has_idmap);
+        *has_idmap = has_idmap.or_else(|| supports_idmap(&self.dirs.sandbox(parts.spec.launch), ids));
+        (*has_idmap == Some(false)).then_some(ids)
+    }
+
     fn begin_root(&mut self, parts: &Parts) -> Result<(), Error> {
-        let (launch, image) = (parts.spec.launch, parts.spec.image.as_ref().expect("it needs a root"));
-        if parts.has_late_root() {
+        let launch = parts.spec.launch;
+        let Some(image) = parts.spec.image.as_ref().filter(|_| !parts.has_late_root()) else {
             self.replies.expect(launch, Need::Root).send(Ok(None));
             return Ok(());
-        }
+        };
         let sandbox = self.sandbox_of(parts);
         let (roots, root) = self.attachments.plan_root(&parts.spec, image, &own(parts, &sandbox, None))?;
         let reply = self.replies.expect(launch, Need::Root);
@@ -209,11 +259,13 @@ impl Machine {
 
     fn begin_moving(&mut self, parts: &mut Parts) -> Result<(), Error> {
         let (launch, Account { uid, gid }) = (parts.spec.launch, parts.granted().account);
+        let first = self.unmapped_ids(parts).map_or(0, |ids| ids.first);
+        let owner = (first + uid, first + gid);
         let files = parts.spec.files.clone().expect("it has downloads");
         let limit = self.attachments.disk.of(&parts.spec)?;
         let reply = self.replies.expect(launch, Need::Downloads);
         let done = move |moved: Result<(), Error>| reply.send(moved.map(|()| None));
-        parts.moving = Some(Moving::begin(files, self.dirs.sandbox(launch), (uid, gid), limit, done));
+        parts.moving = Some(Moving::begin(files, self.dirs.sandbox(launch), owner, limit, done));
         Ok(())
     }
 
@@ -256,6 +308,11 @@ impl Machine {
             let (roots, root) = self.attachments.plan_root(&parts.spec, image, &own)?;
             made.push((Descriptor::Root, roots.make(root).map_err(root_error)?));
         }
+        if let Some(ids) = self.unmapped_ids(parts) {
+            let failed = |source| Error::Path { operation: "open", path: sandbox.dir.clone(), source };
+            shift_owners(std::fs::File::open(&sandbox.dir).map_err(failed)?, ids, &|| false)
+                .map_err(root_error)?;
+        }
         let sockets = listeners::open(&parts.spec.listeners)?;
         made.extend(sockets.into_iter().map(|socket| (Descriptor::Inherited, socket)));
         parts.descriptors.extend(made.into_iter().map(|(what, fd)| (what, Arc::new(fd))));
@@ -268,7 +325,16 @@ impl Machine {
     }
 
     pub(super) fn hear_makers(&mut self) {
-        while let Some((launch, need, made)) = self.replies.next() {
+        while let Some((launch, need, mut made)) = self.replies.next() {
+            let was_waiting = |parts: &mut Box<Parts>| !std::mem::take(&mut parts.awaited).is_empty();
+            if need == Need::Root && self.parts.get_mut(&launch).is_some_and(was_waiting) && made.is_ok() {
+                let parts = self.parts.remove(&launch).expect("it was found above");
+                made = self.begin_root(&parts).map(|()| None);
+                self.parts.insert(launch, parts);
+                if made.is_ok() {
+                    continue;
+                }
+            }
             let result = made.and_then(|root| {
                 let (Some(root), Some(parts)) = (root, self.parts.get_mut(&launch)) else { return Ok(()) };
                 parts.descriptors.push((Descriptor::Root, root.into()));
@@ -283,7 +349,7 @@ impl Machine {
     pub(super) fn close(&mut self, launch: LaunchId) {
         if let Some(parts) = self.parts.get_mut(&launch) {
             (parts.descriptors, parts.moving, parts.address) = (Vec::new(), None, None);
-            (parts.bridge, parts.grafts) = (None, Vec::new());
+            (parts.bridge, parts.grafts, parts.awaited) = (None, Vec::new(), Vec::new());
         }
     }
 
@@ -303,6 +369,9 @@ impl Machine {
     pub(super) fn release(&mut self, launch: LaunchId, need: Need) -> Option<Input> {
         match need {
             Need::Cgroup => {
+                self.socket_rules.iter_mut().for_each(|rules| rules.release(launch));
+                // With its range of ids, which is all that a later agent knows of its owner layers.
+                self.attachments.owners.release(launch);
                 return Some(Input::CgroupReleased { launch, is_gone: self.confinement.remove(launch) });
             }
             Need::Disk => self.attachments.release_limit(launch),
@@ -332,10 +401,14 @@ impl Machine {
 
     /// All that the makers hold. To be called before anything is made.
     pub(super) fn held(&mut self) -> Vec<(LaunchId, Need)> {
+        let ranges = match &self.confinement {
+            Confinement::Cgroups(tree) => tree.ranges(),
+            Confinement::Nothing(_) => Vec::new(),
+        };
         let lists = [
             (Need::Cgroup, self.confinement.launches()),
             (Need::Network, self.attachments.list_networks()),
-            (Need::Root, self.attachments.list_layers()),
+            (Need::Root, self.attachments.list_layers(&ranges)),
             (Need::Disk, self.attachments.disk.list()),
             (Need::Sandbox, self.dirs.unforgotten()),
         ];
@@ -346,11 +419,21 @@ impl Machine {
     }
 }
 
+/// The layers of its image, and of each image that it has as a volume.
+fn images_of(spec: &ContainerSpec) -> impl Iterator<Item = &Vec<PathBuf>> {
+    let volumes = spec.image.iter().flat_map(|image| &image.volumes).chain(&spec.mounted.volumes);
+    let of_volumes = volumes.filter_map(|volume| match &volume.files {
+        VolumeFiles::Layers(layers) => Some(layers),
+        _ => None,
+    });
+    spec.image.iter().map(|image| &image.layers).chain(of_volumes)
+}
+
 fn own<'a>(parts: &'a Parts, sandbox: &'a Sandbox, group: Option<&'a Path>) -> Own<'a> {
-    let ids = parts.granted().ids.map(|first| IdRange { first, count: Users::RANGE });
     Own {
+        launch: parts.spec.launch,
         role: &parts.spec.role,
-        ids,
+        ids: parts.ids(),
         sandbox,
         group,
         has_image: parts.spec.image.is_some(),

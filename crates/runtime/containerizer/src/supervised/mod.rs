@@ -22,7 +22,9 @@ mod make;
 mod message;
 mod mount_points;
 mod moved;
+mod owner_layers;
 mod preflight;
+mod probe;
 mod protocol;
 mod records;
 mod recover;
@@ -31,11 +33,13 @@ mod remove;
 mod replies;
 mod requests;
 mod role_dirs;
+mod socket_rules;
 mod sockets;
 mod start;
 mod submounts;
 mod supervisors;
 mod sysctls;
+mod unmounted;
 pub(crate) mod user;
 mod volumes;
 
@@ -64,8 +68,10 @@ use machine::Machine;
 use requests::Thing;
 
 pub use disk::DiskRule;
+pub use probe::{ImageMounts, lacks_idmap, probe_images};
 pub use remove::remove_all;
 pub use role_dirs::RoleDir;
+pub use socket_rules::SocketRules;
 
 /// Where the sandbox is inside a container of `linux`.
 const SANDBOX_INSIDE: &str = proffer_launcher::SANDBOX_PATH;
@@ -133,7 +139,7 @@ pub struct Supervised {
 /// Opens the containerizer: makes its directories and cgroups and starts its thread. Events go to `sink`, on that
 /// thread: it must not wait for anything.
 pub fn open(options: Options, sink: impl FnMut(Event) + Send + 'static) -> Result<Supervised, Error> {
-    check_kernel(options.isolation)?;
+    proffer_launcher::kernel::check(options.isolation == Isolation::Linux).map_err(Error::Kernel)?;
     let dirs = dirs(&options)?;
     dirs.create(options.isolation)?;
     let lock = RuntimeLock::take(&dirs)?;
@@ -161,19 +167,6 @@ pub fn open(options: Options, sink: impl FnMut(Event) + Send + 'static) -> Resul
     let thread = std::thread::Builder::new().name("containers".into()).spawn(move || engine.run());
     let thread = thread.map_err(|source| Error::System { operation: "start a thread", source })?;
     Ok(Supervised { isolation, dirs, confinement, shared, commands, thread: Some(thread), execs_made: 0 })
-}
-
-fn check_kernel(isolation: Isolation) -> Result<(), Error> {
-    use proffer_launcher::kernel::{IMAGES, Version, check};
-    check(isolation == Isolation::Linux).map_err(Error::Kernel)?;
-    if isolation == Isolation::Linux
-        && let Some(running) = Version::running().filter(|running| *running < IMAGES)
-    {
-        tracing::warn!(
-            "tasks with images need Linux {IMAGES} or a backport of it, and this is Linux {running}"
-        );
-    }
-    Ok(())
 }
 
 /// Why containers of `linux` and `cgroup` cannot be made here; `None` if they can.
@@ -224,7 +217,10 @@ fn confinement(options: &Options, dirs: &Dirs, create: bool) -> Result<Confineme
         Isolation::Process => Ok(Confinement::Nothing(dirs.clone())),
         _ if !rustix::process::geteuid().is_root() => Err(Error::NotRoot),
         Isolation::Linux | Isolation::Cgroup => {
-            let layout = detect(options.cgroup_root.as_deref())?;
+            let mut layout = detect(options.cgroup_root.as_deref())?;
+            if options.cgroup_root.is_none() {
+                layout.add_private_v2(&options.agent_instance);
+            }
             let (instance, held) = (&options.agent_instance, dirs.held());
             let tree = if create {
                 let layout = match &options.cgroup_unit {
@@ -276,6 +272,19 @@ impl Containerizer for Supervised {
 
     fn resize(&mut self, launch: LaunchId, cpus_milli: u64, memory_bytes: u64) {
         self.command(Command::Resize(launch, cpus_milli, memory_bytes));
+    }
+
+    fn probe_socket_rules(&self) -> Result<(), String> {
+        match &self.confinement {
+            Confinement::Cgroups(tree) => tree.probe_sockets(),
+            Confinement::Nothing(_) => {
+                Err("tasks have no cgroups; run as root, with `--containerizer linux`".into())
+            }
+        }
+    }
+
+    fn set_socket_rules(&mut self, rules: SocketRules, exempt: Vec<LaunchId>) {
+        self.command(Command::SocketRules(rules, exempt));
     }
 
     fn after_resizes(&mut self, done: Box<dyn FnOnce() + Send>) {

@@ -9,6 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Instant, UNIX_EPOCH};
 
+use proffer_launcher::host_mounts::{self, HostMount};
+
 use super::link::Link;
 use super::machine::Machine;
 use crate::{Error, InstanceId, Isolation};
@@ -17,14 +19,14 @@ impl Machine {
     /// Writes down what a supervisor that is about to start is going to find, or more.
     pub(super) fn note_sockets(&self, instance: InstanceId) -> Result<(), Error> {
         match self.options.isolation {
-            Isolation::Linux => self.dirs.write_seen(instance, &self.hidden()),
+            Isolation::Linux => self.dirs.write_seen(instance, &self.view(&host_mounts::list())),
             Isolation::Cgroup | Isolation::Process => Ok(()),
         }
     }
 
-    /// What a new view would hide.
-    fn hidden(&self) -> BTreeSet<PathBuf> {
-        self.covered().chain(proffer_launcher::socket_places()).collect()
+    /// What a new view would hide, and the mounts that it would show.
+    fn view(&self, mounts: &[HostMount]) -> BTreeSet<PathBuf> {
+        self.covered().chain(proffer_launcher::socket_places()).chain(self.shown(mounts)).collect()
     }
 
     /// The configured directories, each with its inode number: a directory that replaces a hidden one is not hidden.
@@ -63,7 +65,9 @@ impl Machine {
         let Some(every) = self.options.socket_look else { return };
         self.look_at = Instant::now() + every;
         self.attachments.refresh();
-        let places = self.hidden();
+        let mounts = host_mounts::list();
+        let places = self.view(&mounts);
+        self.release_mounts(mounts, &places);
         let current: Vec<InstanceId> = self.shared.current().values().copied().collect();
         for instance in current {
             let Some(link) = self.links.get_mut(&instance).filter(|other| other.is_up()) else {
@@ -71,7 +75,7 @@ impl Machine {
             };
             let seen = link.seen.get_or_insert_with(|| self.dirs.read_seen(instance));
             let Some(new) = places.difference(seen).next() else { continue };
-            tracing::info!(%instance, path = %new.display(), "a socket, hidden directory or replaced file is new: the next tasks get a new supervisor");
+            tracing::info!(%instance, path = %new.display(), "a socket, mount, hidden directory or replaced file is new: the next tasks get a new supervisor");
             // It ends when its last launch is forgotten and it has been idle for a while.
             self.shared.current().retain(|_, current| *current != instance);
         }

@@ -128,6 +128,8 @@ fn enter(entries: &[File]) -> io::Result<()> {
     // SAFETY: integers only.
     match unsafe { libc::syscall(libc::SYS_close_range, 3, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) } {
         0 => Ok(()),
+        // The flag needs Linux 5.11. The supervisor also closes what it inherits.
+        _ if nix::errno::Errno::last() == nix::errno::Errno::EINVAL => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }

@@ -1,10 +1,10 @@
 //! What is mounted below the directory of a volume, which a task gets together with it.
 
-use std::ffi::OsString;
 use std::fs;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::os::unix::ffi::OsStringExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use proffer_launcher::host_mounts::unescape;
 
 /// Checks that all mounts below `volume` can be given to a task. With `needs_nosuid` they must be mounted so.
 pub(super) fn check(volume: &OwnedFd, needs_nosuid: bool) -> Result<(), String> {
@@ -35,24 +35,6 @@ fn check_table(mountinfo: &[u8], dir: &Path, needs_nosuid: bool) -> Result<(), S
         }
     }
     Ok(())
-}
-
-/// Decodes the octal escapes of /proc/self/mountinfo, such as `\040`.
-fn unescape(mut field: &[u8]) -> PathBuf {
-    let mut bytes = Vec::with_capacity(field.len());
-    loop {
-        field = match field {
-            [b'\\', a @ b'0'..=b'3', b @ b'0'..=b'7', c @ b'0'..=b'7', rest @ ..] => {
-                bytes.push(((a - b'0') << 6) | ((b - b'0') << 3) | (c - b'0'));
-                rest
-            }
-            [byte, rest @ ..] => {
-                bytes.push(*byte);
-                rest
-            }
-            [] => return OsString::from_vec(bytes).into(),
-        };
-    }
 }
 
 #[cfg(test)]

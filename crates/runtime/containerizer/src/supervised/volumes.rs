@@ -5,11 +5,11 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
 use proffer_launcher::{IdRange, RootFile, RootMount, RootSource, RootSpec, Roots, beneath, detached_mount};
-use proffer_types::Role;
 use proffer_types::canonical::digest;
 use proffer_types::container::{SECRETS_DIR, SERVICES_PROGRAM};
 use proffer_types::record::MountOptions;
 use proffer_types::text::hex;
+use proffer_types::{LaunchId, Role};
 use rustix::fs::{
     CWD, Dir, Gid, Mode, OFlags, ResolveFlags, StatVfsMountFlags, Uid, fchown, fstat, fstatvfs, openat,
     openat2,
@@ -18,6 +18,7 @@ use rustix::io::Errno;
 
 use super::attach::root_error;
 use super::grafts::{Sandbox, path_error};
+use super::owner_layers::OwnerLayers;
 use super::role_dirs::HostDirs;
 use super::user::Account;
 use crate::{Error, Secret, Volume, VolumeFiles};
@@ -30,6 +31,7 @@ const OWN_VOLUMES: &str = ".volumes";
 
 /// The launch for which mounts are made.
 pub(super) struct Own<'a> {
+    pub(super) launch: LaunchId,
     pub(super) role: &'a Role,
     pub(super) ids: Option<IdRange>,
     pub(super) sandbox: &'a Sandbox,
@@ -47,13 +49,19 @@ pub(super) fn mounts(
     dirs: &HostDirs<'_>,
     services_program: &Path,
     roots: &Roots,
+    owners: &OwnerLayers,
 ) -> Result<Vec<RootMount>, Error> {
     let mut mounts = secret_mounts(secrets, own);
     for volume in volumes {
         let options = own.options.get(&volume.path);
         let source = match &volume.files {
             VolumeFiles::Layers(layers) => {
-                let other = RootSpec { layers: layers.clone(), ids: own.ids, ..RootSpec::default() };
+                let other = RootSpec {
+                    layers: layers.clone(),
+                    ids: own.ids,
+                    owners: owners.of(own.launch, layers),
+                    ..RootSpec::default()
+                };
                 RootSource::Mount(roots.make(other).map_err(root_error)?)
             }
             VolumeFiles::Host(path) if path == Path::new(SERVICES_PROGRAM) && !volume.writable => {
@@ -112,9 +120,9 @@ pub(super) fn mounts(
             }
             VolumeFiles::Sandbox(path) => {
                 let failed = path_error("container.volumes", &path.to_string_lossy());
-                RootSource::Path(own.sandbox.provide(path, true).map_err(failed)?)
+                RootSource::Shared(own.sandbox.provide(path, true).map_err(failed)?)
             }
-            VolumeFiles::Group(name) => RootSource::Path(
+            VolumeFiles::Group(name) => RootSource::Shared(
                 group_volume(name, own).map_err(path_error("container.group_volumes", name))?,
             ),
             VolumeFiles::Persistent { dir, shared } => {

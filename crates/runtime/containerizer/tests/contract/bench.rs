@@ -111,6 +111,7 @@ impl Bench {
             },
             disk_default_bytes: 1 << 30,
             enforce_disk: false,
+            image_mounts: None,
             volume_dirs: Vec::new(),
             role_volume_dirs: Vec::new(),
             volume_stores: Vec::new(),

@@ -567,3 +567,31 @@ fn a_socket_bound_later_is_out_of_reach_for_the_next() {
     bench.forget(first.launch);
     bench.close();
 }
+
+#[test]
+fn a_supervisor_releases_what_the_host_unmounts() {
+    use rustix::fs::inotify::{CreateFlags, WatchFlags, add_watch, init};
+    use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change, unmount};
+
+    let Some(mut bench) = bench() else { return };
+    // The supervisors of other tests must not see the mount.
+    nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("a namespace");
+    mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE).expect("private");
+    let dir = tempfile::Builder::new().prefix("proffer-disk").tempdir_in("/var/lib").expect("a directory");
+    mount("proffer", dir.path(), "ramfs", MountFlags::empty(), None).expect("a mount");
+    // Its event comes when the last mount of the file system is gone.
+    let watch = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).expect("inotify");
+    add_watch(&watch, dir.path(), WatchFlags::DELETE_SELF).expect("a watch");
+    bench.options().socket_look = Some(Duration::from_millis(50));
+    bench.restart(&[]);
+    bench.expect("recovery ends", |event| *event == Event::Recovered);
+    // Until it is forgotten, it keeps its supervisor alive.
+    let spec = bench.run(&Program::Gate(0));
+    bench.let_go(spec.launch);
+    bench.end(spec.launch);
+    unmount(dir.path(), UnmountFlags::DETACH).expect("unmounted");
+    until("the file system is released", || rustix::io::read(&watch, &mut [0u8; 256]).is_ok());
+    assert_ne!(bench.agent().assign(crate::bench::FRAMEWORK), spec.instance);
+    bench.forget(spec.launch);
+    bench.close();
+}

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use super::kept::Kept;
 use super::place::{self, Dir};
 use super::stage::{self, AsRoot, Found, Stage};
-use super::{LAYERS_MAX, Upper, at, overlay};
+use super::{LAYERS_MAX, Owners, Upper, at, overlay};
 use crate::error::{Error, Step};
 use crate::spawn::errno_of;
 use crate::user_namespace::IdRange;
@@ -19,6 +19,8 @@ use crate::user_namespace::IdRange;
 const IMAGES_MAX: usize = 256;
 /// How many paths are remembered for an image.
 const WAYS_MAX: usize = 256;
+/// The link to the owner layer of the root that is being made.
+const OWNERS: &str = "_";
 
 /// What a path is to have at its end.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -94,6 +96,7 @@ impl Image {
         &self,
         stage: &mut Stage,
         ids: Option<IdRange>,
+        owners: &Owners,
         upper: Option<&Upper>,
     ) -> Result<OwnedFd, Error> {
         let failed = |(errno, said): overlay::Failed| {
@@ -103,12 +106,19 @@ impl Image {
                 None => Error::at(Step::RootOverlay, format!("({said})"), errno.raw_os_error()),
             }
         };
-        std::env::set_current_dir(&self.dir)
-            .map_err(|error| Error::at(Step::RootOverlay, "links", errno_of(&error)))?;
-        let inside = stage.go_inside(ids)?;
+        let of_links = |error| Error::at(Step::RootOverlay, "links", errno_of(&error));
+        std::env::set_current_dir(&self.dir).map_err(of_links)?;
+        let mut lower = self.lower.clone();
+        if let Owners::Layer(layer) = owners {
+            let _ = fs::remove_file(OWNERS);
+            symlink(layer, OWNERS).map_err(of_links)?;
+            lower = format!("{OWNERS}:{lower}");
+        }
+        let is_idmapped = *owners == Owners::Idmapped;
+        let inside = stage.go_inside(ids.filter(|_| is_idmapped))?;
         let found = upper.map(|upper| Found::of(upper, inside.users)).transpose()?;
-        let _maker = inside.users.map(AsRoot::of);
-        overlay::mount(&self.lower, found.as_ref().map(Found::paths)).map_err(failed)
+        let _maker = ids.map(AsRoot::of);
+        overlay::mount(lower, found.as_ref().map(Found::paths), !is_idmapped).map_err(failed)
     }
 
     /// The directories that `path` leads through; the last of them is what it names, unless that is a file.
@@ -132,7 +142,7 @@ impl Image {
 
     fn find(&self, stage: &mut Stage, step: Step, path: &Path, end: End) -> Result<Vec<Dir>, Error> {
         // With the owners that the disk says, since what is made for it is made there.
-        let view = self.join(stage, None, None)?;
+        let view = self.join(stage, None, &Owners::Idmapped, None)?;
         let find = || {
             let (parent, name) = match end {
                 End::Directory => (path, None),

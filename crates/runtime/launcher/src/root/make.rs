@@ -9,7 +9,9 @@ use rustix::io::Errno;
 use super::image::{End, Image, Images};
 use super::stage::Stage;
 use super::usual::Usual;
-use super::{Job, RootDir, RootFile, RootLink, RootMount, Upper, at, overlay, place, volumes};
+use super::{
+    Job, Owners, RootDir, RootFile, RootLink, RootMount, Upper, at, overlay, place, shift_owners, volumes,
+};
 use crate::error::{Error, Step};
 use crate::user_namespace::IdRange;
 
@@ -38,8 +40,10 @@ impl Maker {
     }
 
     pub(super) fn make(&mut self, job: Job) -> Result<OwnedFd, Error> {
-        let Job { mut layers, upper, ids, usual, mut files, mounts, dirs, links } = job;
-        if !self.usual.add(&mut self.stage, &mut self.images, &mut layers, &usual)? {
+        let Job { mut layers, upper, ids, owners, usual, mut files, mounts, dirs, links } = job;
+        let chown_to = ids.filter(|_| owners != Owners::Idmapped);
+        // An owner layer would hide a layer with these files.
+        if chown_to.is_some() || !self.usual.add(&mut self.stage, &mut self.images, &mut layers, &usual)? {
             files.extend(usual);
         }
         let image = self.images.get(&layers)?;
@@ -58,7 +62,10 @@ impl Maker {
         for link in &links {
             symlink(&mut self.stage, image, written.as_ref(), link)?;
         }
-        let root = image.join(&mut self.stage, ids, upper.as_ref())?;
+        if let Some((written, ids)) = written.zip(chown_to) {
+            shift_owners(written, ids, &|| false)?;
+        }
+        let root = image.join(&mut self.stage, ids, &owners, upper.as_ref())?;
         match mounts.is_empty() {
             true => Ok(root),
             false => volumes::mount(root, mounts, &targets, self.stage.users(ids)?),

@@ -9,6 +9,7 @@ mod image;
 mod kept;
 mod make;
 mod overlay;
+mod owners;
 mod place;
 mod stage;
 mod usual;
@@ -29,6 +30,7 @@ use crate::error::{Error, Step};
 use crate::spawn::errno_of;
 use crate::user_namespace::IdRange;
 use make::Maker;
+pub use owners::{Owners, shift_owners};
 use stage::Stage;
 pub use volumes::make_read_only;
 
@@ -43,9 +45,10 @@ pub struct RootSpec {
     /// Where the container writes. Without it nothing can be written. There fsync(2) has no effect: a container's root ends
     /// with it, and data that must survive belongs into a volume.
     pub upper: Option<RootUpper>,
-    /// The range of the user namespace that the container will have. Files belong to the same user numbers inside as on
-    /// disk.
+    /// The range of the user namespace that the container will have. Files belong to the same user numbers inside as in
+    /// the layers.
     pub ids: Option<IdRange>,
+    pub owners: Owners,
     /// Files that many launches have alike. They share them until one writes to its own.
     pub usual: Vec<RootFile>,
     /// Files of this launch, which need an `upper`.
@@ -147,7 +150,7 @@ pub enum RootSource {
 }
 
 /// The maker of roots. May be shared by threads, which then wait for each other.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Roots {
     jobs: Sender<Work>,
     launches: PathBuf,
@@ -160,6 +163,8 @@ struct Job {
     layers: Vec<PathBuf>,
     upper: Option<Upper>,
     ids: Option<IdRange>,
+    /// With the path that an owner layer has on the stage.
+    owners: Owners,
     usual: Vec<RootFile>,
     files: Vec<RootFile>,
     mounts: Vec<RootMount>,
@@ -242,6 +247,30 @@ impl Roots {
         }
     }
 
+    /// Makes an owner layer in `dir`, a new directory among those of launches. This visits every file of the image, on the
+    /// caller's thread. Nothing is synced, so the layer must not be used after a reboot.
+    pub fn make_owners(
+        &self,
+        layers: Vec<PathBuf>,
+        ids: IdRange,
+        dir: &Path,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Owners, Error> {
+        let made = fs::create_dir(dir).and_then(|()| fs::canonicalize(dir));
+        let dir =
+            made.map_err(|error| Error::at(Step::RootUpper, dir.display().to_string(), errno_of(&error)))?;
+        let upper = Some(RootUpper::own(dir.clone()));
+        let root = self.make(RootSpec {
+            layers,
+            upper,
+            ids: Some(ids),
+            owners: Owners::Pending,
+            ..RootSpec::default()
+        })?;
+        shift_owners(root, ids, is_cancelled)?;
+        Ok(Owners::Layer(dir.join(RootUpper::UPPER)))
+    }
+
     /// Makes a detached mount of each source, for a [`Graft`](crate::Graft) of a container with the range `ids`.
     pub fn detach(&self, mut mounts: Vec<RootMount>, ids: Option<IdRange>) -> Result<Vec<OwnedFd>, Error> {
         clone_sources(&mut mounts)?;
@@ -251,10 +280,15 @@ impl Roots {
     }
 
     fn job(&self, spec: RootSpec) -> Result<Job, Error> {
-        let RootSpec { layers, upper, ids, usual, files, mut mounts, dirs, links } = spec;
+        let RootSpec { layers, upper, ids, mut owners, usual, files, mut mounts, dirs, links } = spec;
+        if let Owners::Layer(path) = &mut owners {
+            let below =
+                path.strip_prefix(&self.launches).map_err(|_| at(Step::RootLayer, path)(Errno::XDEV))?;
+            *path = Path::new(stage::LAUNCHES).join(below);
+        }
         let upper = upper.map(|upper| self.open_upper(upper)).transpose()?;
         clone_sources(&mut mounts)?;
-        Ok(Job { layers, upper, ids, usual, files, mounts, dirs, links })
+        Ok(Job { layers, upper, ids, owners, usual, files, mounts, dirs, links })
     }
 
     fn open_upper(&self, RootUpper { dir: path, prefix }: RootUpper) -> Result<Upper, Error> {

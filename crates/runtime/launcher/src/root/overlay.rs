@@ -57,13 +57,24 @@ pub(super) type Failed = (Errno, String);
 
 /// Mounts the layers `lower` of the working directory, detached. With a directory for what is written, and one to work with,
 /// it can be written to.
-pub(super) fn mount(lower: &str, upper: Option<[PathBuf; 2]>) -> Result<OwnedFd, Failed> {
-    // What a layer's own attributes say of other directories is not believed.
-    let mut options = vec![("lowerdir", lower.to_owned()), ("redirect_dir", "nofollow".to_owned())];
+pub(super) fn mount(lower: String, upper: Option<[PathBuf; 2]>, metacopy: bool) -> Result<OwnedFd, Failed> {
+    let fits_option = lower.len() <= VALUE_MAX;
+    let mut options = vec![("lowerdir", lower)];
+    if metacopy {
+        // It needs redirects, which lead only into this root's own layers. No image or task can set a `trusted` attribute.
+        // An index would tie an owner layer to the mount that made it.
+        options.extend(
+            [("metacopy", "on"), ("redirect_dir", "on"), ("index", "off")]
+                .map(|(name, value)| (name, value.to_owned())),
+        );
+    } else {
+        // What a layer's own attributes say of other directories is not believed.
+        options.push(("redirect_dir", "nofollow".to_owned()));
+    }
     let is_written = upper.is_some();
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
     options.extend(["upperdir", "workdir"].into_iter().zip(upper.into_iter().flatten().map(text)));
-    let mount = if lower.len() <= VALUE_MAX {
+    let mount = if fits_option {
         by_options(&options, is_written)?
     } else {
         by_text(&options, is_written).map_err(unsaid)?

@@ -27,7 +27,7 @@ use super::{Upper, at, overlay};
 use crate::error::{Error, Step};
 use crate::spawn::errno_of;
 use crate::sys;
-use crate::user_namespace::{IdRange, UserNamespace, detached_mount};
+use crate::user_namespace::{IdRange, UserNamespace, detached_mount, refuses_idmap};
 
 /// As many as a node has containers, unless it has very many: to make one takes longer than the rest of a root. Each takes
 /// a descriptor and two mounts.
@@ -36,7 +36,7 @@ const RANGES_MAX: usize = 1_024;
 const OF_HOST: [&str; 2] = ["images", "launches"];
 /// The same from inside.
 pub(super) const IMAGES: &str = "/images";
-const LAUNCHES: &str = "/launches";
+pub(super) const LAUNCHES: &str = "/launches";
 const UPPER: &str = "/upper";
 /// In each range's directory, for one root that is being made.
 const MOUNT_POINTS: [&str; 2] = ["root", "upper"];
@@ -46,7 +46,8 @@ const HARMLESS: u64 = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;
 
 /// What is kept of a range of ids.
 struct Range {
-    dir: PathBuf,
+    /// Made for its first idmapped root: other containers must not depend on idmapped mounts.
+    dir: Option<PathBuf>,
     users: Option<UserNamespace>,
 }
 
@@ -83,8 +84,8 @@ impl Stage {
             // Private, too: a copy of a shared mount would take part in what the host mounts.
             sys::mount_setattr(mount.as_raw_fd(), false, HARMLESS, None).map_err(failed)?;
         }
-        let plain = Range { dir: PLAIN.into(), users: None };
-        attach(&plain.dir, mounts).map_err(io_failed)?;
+        let plain = Range { dir: Some(PLAIN.into()), users: None };
+        attach(Path::new(PLAIN), mounts).map_err(io_failed)?;
         let home = fs::File::open("/").map_err(io_failed)?;
         Ok(Stage { plain, ranges: Kept::new(RANGES_MAX), made: 0, home })
     }
@@ -95,7 +96,7 @@ impl Stage {
     }
 
     /// A range of ids, which is made if it is not there, and this thread's own root directory.
-    fn range(&mut self, ids: Option<IdRange>) -> Result<(&Range, &fs::File), Error> {
+    fn range(&mut self, ids: Option<IdRange>) -> Result<(&mut Range, &fs::File), Error> {
         if let Some(ids) = ids
             && self.ranges.get(&key(ids)).is_none()
         {
@@ -113,43 +114,49 @@ impl Stage {
     /// Makes the directory of a range this thread's root, so that layers and launches are found as the range sees them. The
     /// working directory stays.
     pub(super) fn go_inside(&mut self, ids: Option<IdRange>) -> Result<Inside<'_>, Error> {
+        self.made += 1;
+        let number = self.made;
         let (range, home) = self.range(ids)?;
-        let failed =
-            |error: io::Error| Error::at(Step::RootIds, range.dir.display().to_string(), errno_of(&error));
-        chroot(&range.dir).map_err(failed)?;
+        let dir = match range.dir.take() {
+            Some(dir) => dir,
+            None => map_places(number, range.users.as_ref())?,
+        };
+        let dir = &*range.dir.insert(dir);
+        chroot(dir).map_err(|error| Error::at(Step::RootIds, dir.display().to_string(), errno_of(&error)))?;
         Ok(Inside { home, users: range.users.as_ref() })
     }
 
     fn add(&mut self, ids: IdRange) -> Result<(), Error> {
-        if let Some(old) = self.ranges.evict() {
-            for place in OF_HOST.map(|place| old.dir.join(place)) {
+        if let Some(old) = self.ranges.evict().and_then(|range| range.dir) {
+            for place in OF_HOST.map(|place| old.join(place)) {
                 // Never more than the directory itself: should it still be mounted, it is the host's.
                 let _ = umount2(&place, MntFlags::MNT_DETACH).map(|()| fs::remove_dir(&place));
             }
             // By name, because something of the host may still be there.
             for place in MOUNT_POINTS {
-                let _ = fs::remove_dir(old.dir.join(place));
+                let _ = fs::remove_dir(old.join(place));
             }
-            let _ = fs::remove_dir(&old.dir);
+            let _ = fs::remove_dir(&old);
         }
-        let users = UserNamespace::for_mounts(ids)?;
-        let mapped = |place: &str| {
-            let failed = |errno| {
-                let hint =
-                    if errno == libc::EINVAL { " (does its disk support idmapped mounts?)" } else { "" };
-                Error::at(Step::RootIds, format!("{place}{hint}"), errno)
-            };
-            let plain =
-                fs::File::open(self.plain.dir.join(place)).map_err(|error| failed(errno_of(&error)))?;
-            detached_mount(plain.as_fd(), false, Some(&users)).map_err(|error| failed(error.errno))
-        };
-        let mounts = [mapped(OF_HOST[0])?, mapped(OF_HOST[1])?];
-        self.made += 1;
-        let dir = Path::new("/ids").join(self.made.to_string());
-        attach(&dir, mounts).map_err(|error| Error::new(Step::RootIds, errno_of(&error)))?;
-        self.ranges.insert(key(ids), Range { dir, users: Some(users) });
+        self.ranges.insert(key(ids), Range { dir: None, users: Some(UserNamespace::for_mounts(ids)?) });
         Ok(())
     }
+}
+
+/// Makes the directory of a range.
+fn map_places(number: u64, users: Option<&UserNamespace>) -> Result<PathBuf, Error> {
+    let mapped = |place: &str| {
+        let failed = |errno| {
+            let hint = if refuses_idmap(errno) { " (does its disk support idmapped mounts?)" } else { "" };
+            Error::at(Step::RootIds, format!("{place}{hint}"), errno)
+        };
+        let plain = fs::File::open(Path::new(PLAIN).join(place)).map_err(|error| failed(errno_of(&error)))?;
+        detached_mount(plain.as_fd(), false, users).map_err(|error| failed(error.errno))
+    };
+    let mounts = [mapped(OF_HOST[0])?, mapped(OF_HOST[1])?];
+    let dir = Path::new("/ids").join(number.to_string());
+    attach(&dir, mounts).map_err(|error| Error::new(Step::RootIds, errno_of(&error)))?;
+    Ok(dir)
 }
 
 fn key(ids: IdRange) -> (u32, u32) {
@@ -222,12 +229,12 @@ impl Drop for Found {
 /// This thread as user 0 of a range.
 ///
 /// Overlayfs works on its directories as who has mounted it. Through mounts that show files with the owners of a range,
-/// nobody else can make any, and it would become read-only.
+/// nobody else can make any, and it would become read-only. And as the host's root, a task could use the disk's reserved blocks.
 pub(super) struct AsRoot;
 
 impl AsRoot {
-    pub(super) fn of(users: &UserNamespace) -> Self {
-        set_ids(users.range().first);
+    pub(super) fn of(ids: IdRange) -> Self {
+        set_ids(ids.first);
         AsRoot
     }
 }

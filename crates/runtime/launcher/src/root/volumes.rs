@@ -17,7 +17,7 @@ use super::image::End;
 use super::{RootFile, RootMount, RootSource, at, place};
 use crate::error::{Error, Step};
 use crate::sys;
-use crate::user_namespace::UserNamespace;
+use crate::user_namespace::{UserNamespace, refuses_idmap};
 
 /// Where a root is while something is mounted in it: the kernel mounts nothing in a detached one (until Linux 6.15).
 const PLACE: &str = "/root";
@@ -91,7 +91,7 @@ pub(super) fn detached(
         }
         RootSource::Path(mount) => set(mount, true, users),
         RootSource::Shared(mount) => match set(rustix::io::fcntl_dupfd_cloexec(&mount, 0)?, true, users) {
-            Err(Errno::INVAL | Errno::OPNOTSUPP) => set(mount, true, None),
+            Err(errno) if refuses_idmap(errno.raw_os_error()) => set(mount, true, None),
             mapped => mapped,
         },
         RootSource::Mount(mount) => set(mount, true, None),

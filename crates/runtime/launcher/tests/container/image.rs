@@ -56,7 +56,7 @@ fn usual_files_are_shared_until_one_is_changed() {
 }
 
 /// Marks a file as deleted, as overlayfs does.
-fn white_out(path: &Path) {
+pub(crate) fn white_out(path: &Path) {
     let mode = nix::sys::stat::Mode::empty();
     nix::sys::stat::mknod(path, nix::sys::stat::SFlag::S_IFCHR, mode, 0).expect("a whiteout");
 }

@@ -52,6 +52,7 @@ mod images;
 mod inside;
 mod joined;
 mod network;
+mod owners;
 mod probe;
 mod roots;
 mod syscalls;

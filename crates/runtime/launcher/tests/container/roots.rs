@@ -15,7 +15,7 @@ use crate::harness::*;
 use crate::images::*;
 
 /// Gives this thread a view of its own, so that the host sees nothing of what it mounts.
-fn own_mounts() {
+pub(crate) fn own_mounts() {
     nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).expect("unshare");
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).expect("private");

@@ -414,7 +414,9 @@ impl<'a, 'b> Placer<'a, 'b> {
 
     fn violation(&self, id: &PodId, fit: &Fit, agent: &Agent) -> Option<String> {
         match fit.violations(agent).first() {
-            Some(Short::Feature(feature)) => Some(format!("lacks the feature `{feature}`")),
+            Some(Short::Feature(feature)) => {
+                Some(format!("lacks the feature `{feature}`{}", agent.why_missing(feature)))
+            }
             Some(Short::Value(it) | Short::Spread(it)) => Some(format!("is excluded by the constraint {it}")),
             _ if self.survey.installation.definition(id).1.unique && self.load(id, agent).0 > 0 => {
                 Some(format!("already has a {} pod", id.kind))

@@ -23,8 +23,6 @@ const GRACE_SECONDS: u32 = 30;
 const HOOK_SECONDS: u32 = 60;
 /// A JVM on a busy node can take a minute to start.
 const HEALTH_GRACE_MS: u64 = 120_000;
-/// The kernel's default hard limit, so no agent refuses it.
-const OPEN_FILES: u64 = 4_096;
 /// Stored in the volume, so the fact survives whatever happens to the masters, and moves with a backup.
 const ONCE_MARKER: &str = ".proffer-once";
 /// The bits of a fingerprint from this one on are those of `follower_env`, and 0 without it.
@@ -207,7 +205,10 @@ impl<'a> Renderer<'a> {
         container.secrets.clone_from(&shape.secrets);
         container.working_directory = text("workdir", &definition.workdir, context)?;
         container.stop_signal = definition.stop.signal.map_or(0, |signal| signal as u8);
-        if let Some(soft) = definition.open_files.or_else(|| container.no_entrypoint.then_some(OPEN_FILES)) {
+        if let Some(soft) = definition
+            .open_files
+            .or_else(|| container.no_entrypoint.then_some(proffer_types::limits::IMAGE_OPEN_FILES))
+        {
             container.rlimits.insert(Rlimit::Nofile, RlimitValue { soft, hard: None });
         }
         if let Some(volume) = &definition.volume {
