@@ -3,6 +3,8 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
+use proffer_support::address;
+
 /// Bounds the DNS lookups of all masters together.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -20,30 +22,34 @@ pub(crate) fn parse(text: &str) -> Result<IpAddr, String> {
     }
 }
 
-/// The local address of the route to the first of `masters` that is not reached over loopback, or else a loopback
-/// address: a node that also runs a master must not advertise 127.0.0.1 to the others.
+/// The local address of the route to the first of `masters` that is not reached over loopback: a node that also runs a
+/// master must not advertise 127.0.0.1 to the others. If there is none, it is the machine's primary address, unless the
+/// masters are explicitly on loopback.
 pub(crate) async fn detect(masters: &[String]) -> Option<IpAddr> {
-    let mut found = None;
+    let (mut found, mut primary, mut loopback) = (None, None, None);
     let search = async {
         for master in masters {
             let Ok(addresses) = tokio::net::lookup_host(master.as_str()).await else { continue };
             let mut addresses: Vec<SocketAddr> = addresses.collect();
             // Ports of bridge networks are published on IPv4 only.
-            addresses.sort_by_key(SocketAddr::is_ipv6);
+            addresses.sort_by_key(|it| (it.is_ipv6(), it.ip().is_loopback()));
             let Some(local) = addresses.into_iter().find_map(source_for) else { continue };
             if !local.is_loopback() {
                 found = Some(local);
                 return;
             }
-            found.get_or_insert(local);
+            loopback.get_or_insert(local);
+            if address::is_machine_name(master) {
+                primary = address::primary();
+            }
         }
     };
     drop(tokio::time::timeout(LOOKUP_TIMEOUT, search).await);
-    found
+    found.or(primary).or(loopback)
 }
 
 /// Connecting a UDP socket selects a route and a source address, and sends nothing.
-fn source_for(peer: SocketAddr) -> Option<IpAddr> {
+pub(crate) fn source_for(peer: SocketAddr) -> Option<IpAddr> {
     let any = if peer.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(peer).ok()?;

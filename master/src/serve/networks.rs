@@ -56,12 +56,19 @@ pub(super) async fn check(
     let has_tunnel = |agent: &Agent| agent.info.address.is_some_and(|address| address.is_ipv4());
     let agent_ids: Vec<u64> =
         agents.values().filter(|agent| has_tunnel(agent)).map(|agent| agent.id.0).collect();
+    let spans_machines = agents.values().filter_map(|it| it.info.address).any(|it| !it.is_loopback());
     for (&id, agent) in &agents {
         for chain in &agent.info.conditions.firewall_drops {
             let text = format!("{} and named networks; {}", chain.problem(), chain.remedy());
             response.problems.push(problem(agent, None, "firewall", text));
         }
-        if let Some(obstacle) = network.obstacle(&agent.info) {
+        let loopback = agent.info.address.filter(|it| spans_machines && it.is_loopback()).map(|address| {
+            format!(
+                "it advertises the loopback address {address}, which other machines cannot reach: set `advertise` in its \
+                 agent.toml, and restart the agent"
+            )
+        });
+        if let Some(obstacle) = network.obstacle(&agent.info).or(loopback) {
             response.problems.push(problem(agent, None, "unusable", obstacle));
             continue;
         }

@@ -1,5 +1,8 @@
-//! What the programs share that has nothing to do with scheduling: settings, logging and metrics, and the HTTP client.
+//! What the programs share that has nothing to do with scheduling: settings, logging and metrics, the HTTP client,
+//! and facts about this machine.
 
+pub mod address;
+pub mod finding;
 pub mod http;
 pub mod settings;
 pub mod telemetry;
