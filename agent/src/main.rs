@@ -13,6 +13,9 @@ fn main() -> ExitCode {
     proffer_agent::mesos::relay_process();
     proffer_client::credentials::keep_memory_private();
     let flags = Flags::parse();
+    if flags.check {
+        return exit(proffer_agent::check::print(&flags));
+    }
     let config = match Config::load(&flags) {
         Ok(config) => config,
         Err(problems) => {

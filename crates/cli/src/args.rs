@@ -119,6 +119,10 @@ pub(crate) enum Verb {
     ///
     /// It is idempotent, so it is safe to retry.
     Join(JoinArgs),
+    /// Check that this machine can be a node, and print a remedy for each problem.
+    ///
+    /// Exits with 1 if something will not work. It changes nothing, and is safe beside running daemons. Some checks need root.
+    Doctor(access::DoctorArgs),
     /// Erase this machine's membership after it was removed or revoked, so that it can join again. Requires root.
     ///
     /// Stops its daemons, kills its tasks, and deletes its identity, keys, state, sandboxes and task logs. It keeps the
@@ -260,6 +264,24 @@ pub(crate) enum Verb {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         words: Vec<String>,
     },
+}
+
+impl Verb {
+    /// Whether it runs or changes daemons on this machine.
+    pub(crate) fn is_for_nodes(&self) -> bool {
+        match self {
+            Self::Dev(_) | Self::Init(_) | Self::Join(_) | Self::Doctor(_) | Self::Reset(_) => true,
+            Self::Admin(verb) => {
+                matches!(
+                    verb,
+                    AdminVerb::Install
+                        | AdminVerb::Recover(_)
+                        | AdminVerb::Snapshot(SnapshotVerb::Restore { .. } | SnapshotVerb::Inspect { .. })
+                )
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A shell.

@@ -52,12 +52,16 @@ pub fn main() -> ExitCode {
 }
 
 async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
+    if cli.verb.is_for_nodes() {
+        node::linux::require()?;
+    }
     let is_local = matches!(
         cli.verb,
         Verb::Dev(_)
             | Verb::Init(_)
             | Verb::Join(_)
             | Verb::Reset(_)
+            | Verb::Doctor(_)
             | Verb::Login(_)
             | Verb::Context(_)
             | Verb::Version
@@ -98,8 +102,9 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Whoami => cmd::context::whoami(&cluster, out).await?,
         Verb::Apply(args) => return Box::pin(cmd::service::apply::apply(&cluster, args, out)).await,
         Verb::PortForward(args) => Box::pin(cmd::interactive::forward::forward(&cluster, &args, out)).await?,
-        Verb::Init(args) => cmd::init::init(args, out).await?,
-        Verb::Join(args) => cmd::join::join(args, out).await?,
+        Verb::Init(args) => Box::pin(cmd::init::init(args, out)).await?,
+        Verb::Join(args) => Box::pin(cmd::join::join(args, out)).await?,
+        Verb::Doctor(args) => return cmd::doctor::doctor(args, named, out).await,
         Verb::Reset(args) => cmd::reset::reset(args, named, out).await?,
         Verb::Run(args) => return cmd::run::run(&cluster, *args, out).await,
         Verb::Service(verb) => return Box::pin(cmd::service::service(&cluster, verb, out)).await,

@@ -1,4 +1,4 @@
-//! The flags of `init`, `join`, `auth` and `secret`.
+//! The flags of `init`, `join`, `doctor`, `auth` and `secret`.
 
 use std::ffi::OsString;
 use std::net::SocketAddr;
@@ -6,9 +6,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use proffer_types::Role;
 use proffer_types::access::{Network, Permission};
 use proffer_types::record::GrantExpression;
+use proffer_types::{Role, network};
 
 use crate::parse::{self, Masters};
 
@@ -33,8 +33,30 @@ impl Places {
 }
 
 #[derive(Clone, Debug, Args)]
-#[command(after_help = "Examples:\n  proffer init\n  proffer init --advertise m1.example.org:5050")]
+#[command(
+    after_help = "Examples:\n  proffer init\n  proffer init --edge    a whole cluster on one machine\n  \
+                  proffer init --advertise m1.example.org:5050"
+)]
+#[command(group = clap::ArgGroup::new("with_agent").multiple(true))]
 pub(crate) struct InitArgs {
+    /// Also join this machine as an agent, so that it runs tasks.
+    #[arg(long, group = "with_agent")]
+    pub(crate) agent: bool,
+    /// Like --agent, and run the edge proxy on it.
+    #[arg(long, group = "with_agent")]
+    pub(crate) edge: bool,
+    /// Agent work directory, for a new configuration file [default: /var/lib/proffer/agent].
+    #[arg(long, value_name = "DIR", value_parser = directory, requires = "with_agent")]
+    pub(crate) work_dir: Option<PathBuf>,
+    /// Agent runtime directory, for a new configuration file [default: /run/proffer].
+    #[arg(long, value_name = "DIR", value_parser = directory, requires = "with_agent")]
+    pub(crate) runtime_dir: Option<PathBuf>,
+    /// Range for named networks, which nothing else in the site may use [default: one that seems unused].
+    #[arg(long, value_name = "CIDR", value_parser = network::parse_subnet)]
+    pub(crate) network_pool: Option<network::Ipv4Net>,
+    /// Do not run the checks of `proffer doctor` first.
+    #[arg(long)]
+    pub(crate) skip_checks: bool,
     /// Address that the master listens on [default: port 5050 on all addresses].
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) listen: Option<SocketAddr>,
@@ -81,8 +103,33 @@ pub(crate) struct JoinArgs {
     /// Agent runtime directory, for a new configuration file [default: /run/proffer].
     #[arg(long, value_name = "DIR", value_parser = directory)]
     pub(crate) runtime_dir: Option<PathBuf>,
+    /// Do not run the checks of `proffer doctor` first.
+    #[arg(long)]
+    pub(crate) skip_checks: bool,
     #[command(flatten)]
     pub(crate) places: Places,
+}
+
+#[derive(Clone, Debug, Args)]
+#[command(
+    after_help = "Examples:\n  sudo proffer doctor\n  sudo proffer doctor --only agent --edge --master m1.example.org"
+)]
+pub(crate) struct DoctorArgs {
+    /// Check for this daemon only [default: those that are configured, or both].
+    #[arg(long, value_enum, value_name = "DAEMON")]
+    pub(crate) only: Option<super::reset::Daemon>,
+    /// Also require what the edge proxy needs.
+    #[arg(long)]
+    pub(crate) edge: bool,
+    /// Address to be advertised by a daemon that is not configured yet.
+    #[arg(long, value_name = "HOST:PORT", value_parser = address)]
+    pub(crate) advertise: Option<String>,
+    /// Work directory of an agent that is not configured yet [default: /var/lib/proffer/agent].
+    #[arg(long, value_name = "DIR", value_parser = directory)]
+    pub(crate) work_dir: Option<PathBuf>,
+    /// Configuration directory.
+    #[arg(long, value_name = "DIR", default_value = Places::CONFIG_DIR)]
+    pub(crate) config_dir: PathBuf,
 }
 
 #[derive(Debug, Subcommand)]

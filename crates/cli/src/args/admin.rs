@@ -49,6 +49,11 @@ pub(crate) enum AdminVerb {
     ///
     /// Until then masters can be downgraded, and features that the previous version lacks are refused.
     FinishUpgrade,
+    /// Install or upgrade this machine's daemons after `cargo install`. Requires root.
+    ///
+    /// Copies the programs beside this one to /usr/bin, writes the systemd units, and restarts the daemons that are running.
+    /// Tasks keep running. It refuses to replace a package.
+    Install,
     /// Stop waiting for agents that joined after the backup from which a secured cluster was restored.
     ///
     /// Until then no volume is created while such an agent has connected but not joined again, because it may hold one with

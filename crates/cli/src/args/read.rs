@@ -17,9 +17,8 @@ impl Cli {
             Ok(matches) => return Self::of(&matches),
             Err(error) => error,
         };
-        let Some(name) = unknown_verb(&words).filter(|_| error.kind() == ErrorKind::InvalidSubcommand) else {
-            error.exit()
-        };
+        let unknown = unknown_verb(&words).filter(|_| error.kind() == ErrorKind::InvalidSubcommand);
+        let Some(name) = unknown.or_else(|| shadowed_package(&words)) else { error.exit() };
         // The rest can be parsed only once the masters have sent the package's commands.
         let mut line = vec![OsString::from("proffer"), "version".into()];
         let mut words = words.into_iter().take_while(|word| word != "--");
@@ -54,4 +53,15 @@ fn unknown_verb(words: &[OsString]) -> Option<String> {
         .subcommand_name()
         .filter(|name| Cli::definition().find_subcommand(name).is_none())
         .map(str::to_owned)
+}
+
+/// A package may have been installed under one of these names before it became a command. It gets the sub-commands that
+/// the command does not have. `proffer /NAME` reaches a package of any name.
+fn shadowed_package(words: &[OsString]) -> Option<String> {
+    let is_meant = |name: &&str| {
+        let definition = Cli::definition().mut_subcommand(name, |it| it.allow_external_subcommands(true));
+        let matches = definition.try_get_matches_from(words);
+        matches.is_ok_and(|it| it.subcommand_name() == Some(name))
+    };
+    ["doctor", "whoami", "context"].into_iter().find(is_meant).map(str::to_owned)
 }

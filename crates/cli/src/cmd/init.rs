@@ -8,22 +8,27 @@ use proffer_client::access::{self, GetAccessResponse, Order, Secure};
 use proffer_client::orders::SetSettingRequest;
 use proffer_client::settings::ClusterSetting;
 use proffer_client::{AdminClient, credentials};
+use proffer_identity::Pin;
 use proffer_identity::keyring::Keyring;
 use proffer_support::used_dirs::StateDir;
 use proffer_types::MasterId;
 use proffer_types::access::{NodeKind, Protection, SERVICES_ACCOUNT};
 use proffer_types::level;
-use proffer_types::network::{Ipv4Net, overlap};
+use proffer_types::network::Ipv4Net;
 use proffer_types::record::Grant;
 use proffer_types::states::MasterRole;
 use toml::Value;
 
 use super::auth::tokens::{self, Made};
-use crate::args::access::InitArgs;
+use super::join::{self, preflight};
+use crate::args::access::{InitArgs, JoinArgs, Places};
+use crate::args::reset::Daemon;
 use crate::fail::Failure;
+use crate::node::checks::{self, MasterPlan, clock};
 use crate::node::service::Service;
-use crate::node::settings::{DATA_DIR, File, Master, keys_beside};
-use crate::node::{self, address, http, root};
+use crate::node::settings::{DATA_DIR, File, Master, has_state, keys_beside};
+use crate::node::{self, address, http, install, pool, root, stop};
+use crate::parse::Masters;
 use crate::render::{Out, tell};
 
 const PORT: u16 = 5050;
@@ -32,47 +37,150 @@ const LOOK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The account of whoever begins the cluster, and how long its first token lasts.
 const ADMIN: &str = "admin";
 const ADMIN_TTL: Duration = Duration::from_secs(60 * 60);
+/// Of the token with which this machine's agent joins.
+const AGENT_TTL: Duration = Duration::from_secs(5 * 60);
 
 pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "init")?;
     let path = args.places.config_dir.join("master.toml");
-    if let Some(master) = Master::read(&args.places.config_dir)? {
+    let existing = Master::read(&args.places.config_dir)?;
+    let is_new = existing.is_none();
+    let plan = if let Some(master) = existing {
         let state_dir = StateDir::of_master(&path, &master.data_dir, master.id);
         check_keys(&state_dir, &master.keys_dir)?;
         state_dir.check([]).map_err(node::missing_data)?;
+        if args.advertise.as_ref().is_some_and(|given| *given != master.advertise) {
+            tell!(
+                "proffer: warning: --advertise is ignored, because {} has {}",
+                path.display(),
+                master.advertise
+            );
+        }
+        master.into()
     } else {
-        let data_dir = args.places.data_dir.as_deref().unwrap_or_else(|| Path::new(DATA_DIR));
-        check_keys(&StateDir::of_master(&path, data_dir, 1), &keys_beside(data_dir))?;
-        write(&args, &path)?;
+        let plan = plan(args.listen, args.advertise.as_deref(), &args.places).await?;
+        check_keys(&StateDir::of_master(&path, &plan.data_dir, 1), &keys_beside(&plan.data_dir))?;
+        plan
+    };
+    check(&args, &plan, out).await?;
+    install::ensure(&args.places, &plan.data_dir, out)?;
+    if is_new {
+        write(&plan, &args.places, &path)?;
     }
     let master = Master::read(&args.places.config_dir)?.expect("it was read or written just now");
     let runs = http::listens(master.local).await;
-    let has_keys = Keyring::open(&master.keys_dir).map_err(root::unusable)?.is_some();
-    node::make_keys_dir(&master.data_dir, &master.keys_dir)?;
-    if !runs {
-        node::services::prepare(&master, &args.places)?;
-    }
-    let mut service = Service::start("master", &args.places, runs)?.with_progress(out);
-    if runs && !has_keys {
-        secure(&master).await?;
-    }
-    let admin = ready(&master, &mut service).await?;
-    node::services::start(&master, &args.places);
+    let is_insecure = runs && Keyring::open(&master.keys_dir).map_err(root::unusable)?.is_none();
+    let admin = match start(&master, &args.places, runs, is_insecure, out).await {
+        Err(failure) if is_new && !runs => return Err(undo(&master, &args.places, failure).await),
+        started => started?,
+    };
     let access = access::get(&admin).await?;
-    // Join tokens may be the master's own, for agents that run already.
-    if access.accounts.iter().any(|account| account.name != SERVICES_ACCOUNT) {
+    let pin = tokens::pin(&access)?;
+    // The account is created last, so an interrupted run continues. Join tokens may be the master's own.
+    let is_initialized = access.accounts.iter().any(|account| account.name != SERVICES_ACCOUNT);
+    if !(is_initialized || is_insecure) || args.network_pool.is_some() {
+        choose_network_pool(&admin, args.network_pool).await?;
+    }
+    let joined = join_agent(&args, &master, &admin, pin, out).await;
+    // The daemon lists the agents when it starts. Until its next list, it would warn that a service can never fit.
+    node::services::start(&master, &args.places);
+    if joined? && !runs {
+        node::services::restart_unit(&args.places);
+    }
+    if is_initialized {
         return missing(&admin, &access, &args, out).await;
     }
-    if !runs {
-        choose_network_pool(&admin).await?;
-    }
-    let pin = tokens::pin(&access)?;
     let masters = tokens::join_token(&admin, pin, NodeKind::Master, None, None).await?;
     let agents = tokens::join_token(&admin, pin, NodeKind::Agent, None, None).await?;
     let grant = Grant::parse("admin:/").expect("a grant");
     tokens::grant(&admin, ADMIN, &grant).await?;
     let own = tokens::account_token(&admin, pin, ADMIN, Some(ADMIN_TTL), &[]).await?;
     print(&master.advertise, &access, [&masters, &agents, &own], out)
+}
+
+/// Returns whether an agent was asked for.
+async fn join_agent(
+    args: &InitArgs,
+    master: &Master,
+    admin: &AdminClient,
+    pin: Pin,
+    out: &Out,
+) -> Result<bool, Failure> {
+    let Some(agent) = agent_args(args, master.local.to_string()) else { return Ok(false) };
+    let token = tokens::join_token(admin, pin, NodeKind::Agent, Some(1), Some(AGENT_TTL)).await?;
+    let agent = JoinArgs { token: Some(token.text.to_string()), ..agent };
+    let (_, sentence) = Box::pin(join::enroll(agent, out)).await?;
+    if !out.is_quiet() {
+        tell!("{sentence}");
+    }
+    Ok(true)
+}
+
+/// The `join` that `--agent` stands for, without its token.
+fn agent_args(args: &InitArgs, master: String) -> Option<JoinArgs> {
+    (args.agent || args.edge).then(|| JoinArgs {
+        addresses: Masters(vec![master]),
+        token: None,
+        token_file: None,
+        replace: None,
+        listen: None,
+        advertise: None,
+        public: false,
+        edge: args.edge,
+        work_dir: args.work_dir.clone(),
+        runtime_dir: args.runtime_dir.clone(),
+        skip_checks: true,
+        places: args.places.clone(),
+    })
+}
+
+async fn check(args: &InitArgs, plan: &MasterPlan, out: &Out) -> Result<(), Failure> {
+    let agent = agent_args(args, plan.advertise.clone());
+    agent.iter().try_for_each(preflight::check_settings)?;
+    if args.skip_checks {
+        return Ok(());
+    }
+    let mut findings = checks::master(&args.places, plan).await;
+    findings.push(clock::local().await);
+    if let Some(agent) = &agent {
+        let mut more = preflight::agent(agent).await?;
+        more.retain(|it| !findings.contains(it));
+        findings.extend(more);
+    }
+    checks::enforce(&findings, out)
+}
+
+async fn start(
+    master: &Master,
+    places: &Places,
+    runs: bool,
+    is_insecure: bool,
+    out: &Out,
+) -> Result<AdminClient, Failure> {
+    node::make_keys_dir(&master.data_dir, &master.keys_dir)?;
+    if !runs {
+        node::services::prepare(master, places)?;
+    }
+    let mut service = Service::start("master", places, runs)?.with_progress(out);
+    if is_insecure {
+        secure(master).await?;
+    }
+    ready(master, &mut service).await
+}
+
+/// Removes the new settings of a master that has stored nothing, so that the next run can have other flags.
+async fn undo(master: &Master, places: &Places, mut failure: Failure) -> Failure {
+    let is_empty = || !master.data_dir.is_dir() || !has_state(&master.data_dir);
+    if is_empty()
+        && stop::stop(Daemon::Master, places, &master.data_dir).await.is_ok()
+        && is_empty()
+        && std::fs::remove_file(Daemon::Master.settings(places)).is_ok()
+    {
+        failure.next = format!("{}\n  no cluster was created, and master.toml was removed", failure.next)
+            .trim_start()
+            .into();
+    }
+    failure
 }
 
 fn check_keys(state_dir: &StateDir<'_>, keys_dir: &Path) -> Result<(), Failure> {
@@ -82,62 +190,67 @@ fn check_keys(state_dir: &StateDir<'_>, keys_dir: &Path) -> Result<(), Failure> 
     }
 }
 
-/// Gives a new cluster the first pool to which this machine has no route of its own.
-async fn choose_network_pool(admin: &AdminClient) -> Result<(), Failure> {
+/// Gives a pool to a cluster that has none.
+async fn choose_network_pool(admin: &AdminClient, given: Option<Ipv4Net>) -> Result<(), Failure> {
     let name = proffer_types::settings::Name::NetworkPool.name();
     let is_chosen = |it: &ClusterSetting| it.name == name && (it.set.is_some() || it.imported.is_some());
     if admin.cluster_version().await? < level::V0_5 || admin.settings().await?.iter().any(is_chosen) {
+        if let Some(pool) = given {
+            tell!(
+                "proffer: --network-pool is only for a new cluster: to change the pool, run `proffer cluster set {name} {pool}`"
+            );
+        }
         return Ok(());
     }
-    let Some(pool) = free_pool(&std::fs::read_to_string("/proc/net/route").unwrap_or_default()) else {
+    let Some(pool) = given.or_else(pool::unused) else {
         crate::render::tell!("named networks need an unused range: `proffer cluster set {name} RANGE`");
         return Ok(());
     };
     let mut request = SetSettingRequest::default();
     (request.name, request.value, request.is_import) = (name.into(), pool.to_string(), true);
     admin.order(request).await?;
-    crate::render::tell!(
-        "named networks will use {pool}; if your site does, run `proffer cluster set {name} RANGE`"
-    );
+    if given.is_none() {
+        tell!(
+            "named networks will use {pool}; if your site or a peered network does, run `proffer cluster set {name} RANGE`"
+        );
+    }
     Ok(())
 }
 
-/// `routes` is the text of `/proc/net/route`.
-fn free_pool(routes: &str) -> Option<Ipv4Net> {
-    let route = |line: &str| {
-        let column =
-            |n| Some(u32::from_str_radix(line.split_whitespace().nth(n)?, 16).ok()?.to_ne_bytes().into());
-        Ipv4Net::with_netmask(column(1)?, column(7)?).ok().filter(|route| route.prefix_len() >= 8)
-    };
-    let mut pools =
-        ["10.64.0.0/10", "10.128.0.0/10", "172.24.0.0/13"].into_iter().filter_map(|it| it.parse().ok());
-    pools.find(|pool| !routes.lines().filter_map(route).any(|route| overlap(route, *pool)))
-}
-
-/// The settings of a cluster's first master.
-fn write(args: &InitArgs, path: &Path) -> Result<(), Failure> {
-    let advertised = args.advertise.as_ref().and_then(|address| address.rsplit_once(':')?.1.parse().ok());
-    let port = args.listen.map(|listen| listen.port()).or(advertised).unwrap_or(PORT);
-    let (listen, advertise) = match (&args.advertise, args.listen) {
-        (Some(advertise), Some(listen)) => (listen, advertise.clone()),
+/// A cluster's first master, by the flags.
+pub(super) async fn plan(
+    listen: Option<SocketAddr>,
+    advertise: Option<&str>,
+    places: &Places,
+) -> Result<MasterPlan, Failure> {
+    let advertised = advertise.and_then(|address| address.rsplit_once(':')?.1.parse().ok());
+    let port = listen.map(|listen| listen.port()).or(advertised).unwrap_or(PORT);
+    let (listen, advertise) = match (advertise, listen) {
+        (Some(advertise), Some(listen)) => (listen, advertise.to_owned()),
         (None, Some(listen)) if !listen.ip().is_unspecified() => (listen, listen.to_string()),
         (Some(advertise), None) => {
-            let host = advertise.parse::<SocketAddr>().map(|address| address.ip());
-            let like = host.or_else(|_| address::own()).unwrap_or_else(|_| [0, 0, 0, 0].into());
-            (node::everywhere(like, port), advertise.clone())
+            (node::everywhere(address::family(advertise).await, port), advertise.to_owned())
         }
         (None, listen) => {
             let own = address::own()?;
             (listen.unwrap_or_else(|| node::everywhere(own, port)), SocketAddr::new(own, port).to_string())
         }
     };
+    Ok(MasterPlan { listen, advertise, data_dir: places.data_dir.clone().unwrap_or_else(|| DATA_DIR.into()) })
+}
+
+fn write(
+    MasterPlan { listen, advertise, .. }: &MasterPlan,
+    places: &Places,
+    path: &Path,
+) -> Result<(), Failure> {
     let mut settings = vec![
         ("id", Value::from(1)),
         ("listen", Value::from(listen.to_string())),
-        ("advertise", Value::from(advertise)),
+        ("advertise", Value::from(advertise.as_str())),
         ("secure", Value::from(true)),
     ];
-    if let Some(dir) = &args.places.data_dir {
+    if let Some(dir) = &places.data_dir {
         settings.push(("data-dir", Value::from(dir.to_string_lossy().into_owned())));
     }
     File::write(path, "init", &settings)
@@ -232,7 +345,8 @@ async fn missing(
     let missing: Vec<String> =
         all.into_iter().filter(|(is_missing, _)| *is_missing).map(|(_, what)| what).collect();
     if !out.is_quiet() {
-        tell!("this cluster is already initialized; nothing was changed");
+        let may_change = args.agent || args.edge || args.network_pool.is_some();
+        tell!("this cluster is already initialized{}", if may_change { "" } else { "; nothing was changed" });
     }
     let text = match missing.as_slice() {
         [] => "nothing is missing".to_owned(),
@@ -245,20 +359,21 @@ async fn missing(
 mod tests {
     use super::*;
 
-    #[test]
-    fn what_is_typed_is_in_the_settings() {
+    #[tokio::test]
+    async fn what_is_typed_is_in_the_settings() {
         let dir = tempfile::tempdir().expect("a directory");
-        let text = |name: &str, flags: &[&str]| {
+        let text = async |name: &str, flags: &[&str]| {
             use clap::Parser;
             let words = [&["proffer", "init"], flags].concat();
             let crate::args::Verb::Init(args) = crate::args::Cli::parse_from(words).verb else {
                 panic!("{flags:?}")
             };
             let path = dir.path().join(name);
-            write(&args, &path).expect("written");
+            let plan = plan(args.listen, args.advertise.as_deref(), &args.places).await.expect("addresses");
+            write(&plan, &args.places, &path).expect("written");
             std::fs::read_to_string(path).expect("text")
         };
-        let named = text("a.toml", &["--advertise", "10.1.2.3:6000", "--data-dir", "/srv/m"]);
+        let named = text("a.toml", &["--advertise", "10.1.2.3:6000", "--data-dir", "/srv/m"]).await;
         for line in [
             "id = 1",
             "listen = \"0.0.0.0:6000\"",
@@ -268,16 +383,7 @@ mod tests {
         ] {
             assert!(named.lines().any(|known| known == line), "{line} in {named}");
         }
-        let one = text("b.toml", &["--listen", "127.0.0.1:7000"]);
+        let one = text("b.toml", &["--listen", "127.0.0.1:7000"]).await;
         assert!(one.contains("listen = \"127.0.0.1:7000\"\nadvertise = \"127.0.0.1:7000\"\n"), "{one}");
     }
-}
-
-#[test]
-fn the_pool_avoids_the_routes_of_the_machine() {
-    let pool =
-        |to, mask| free_pool(&format!("eth0 {to} 00000000 0001 0 0 0 {mask}")).map(|it| it.to_string());
-    assert_eq!(pool("00000000", "00000000").as_deref(), Some("10.64.0.0/10"));
-    assert_eq!(pool("0001410A", "00FFFFFF").as_deref(), Some("10.128.0.0/10"));
-    assert_eq!(pool("0000000A", "000000FF").as_deref(), Some("172.24.0.0/13"));
 }

@@ -1,11 +1,12 @@
 //! `proffer join`
 
 mod master;
+pub(super) mod preflight;
 
 use std::io::Read;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use proffer_client::access::{self, JoinError, Joined, MasterKeys};
 use proffer_client::admin;
@@ -14,7 +15,6 @@ use proffer_identity::keyring::Keyring;
 use proffer_identity::seal::{self, ClusterKey};
 use proffer_identity::token::{Kind, Token, TokenError};
 use proffer_identity::{Trust, Why};
-use proffer_support::used_dirs::StateDir;
 use proffer_types::access::Authority;
 use proffer_types::{ErrorReason, MasterId};
 use tokio::task::JoinSet;
@@ -32,8 +32,6 @@ use crate::node::staged::{Staged, chain};
 use crate::node::{self, is_revoked, root, with_progress};
 use crate::render::{Out, tell};
 
-/// Clocks that differ by more are worth a word.
-const CLOCKS_DIFFER: Duration = Duration::from_secs(60);
 /// A token of the other kind than the node is already.
 const OTHER_KIND: [ErrorReason; 2] = [ErrorReason::NodeOfOtherKind, ErrorReason::JoinTokenForOther];
 /// The subdirectory of an agent's work directory that holds a new master's key until it has joined.
@@ -41,22 +39,21 @@ const MASTER_STAGING: &str = "joining-master";
 
 pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "join")?;
+    let (record, sentence) = enroll(args, out).await?;
+    out.said(&record, &sentence)
+}
+
+/// Joins, and returns the result as JSON and as a sentence.
+pub(super) async fn enroll(args: JoinArgs, out: &Out) -> Result<(serde_json::Value, String), Failure> {
     let text = token(&args)?;
     let token = Token::parse_as(Kind::Join, &text).map_err(|error| mistyped(&error))?;
     let mut before = Before::read(&args)?;
-    check_exposure(&args)?;
-    let agent_settings = Daemon::Agent.settings(&args.places);
-    if agent_settings.exists() {
-        StateDir::of_agent(&agent_settings, &before.work_dir).check([]).map_err(node::missing_data)?;
-    }
+    preflight::check_settings(&args)?;
     let reached = reach(&args.addresses.0, Trust::pin(token.pin()).at_any_date());
     let glimpse =
         with_progress(out, &format!("connecting to {}", args.addresses.0.join(", ")), reached).await?;
-    if let Some(difference) = glimpse.clock.and_then(difference).filter(|_| !out.is_quiet()) {
-        tell!(
-            "proffer: this machine's clock is {difference} that of the master: synchronize it, or TLS certificates \
-             will be rejected"
-        );
+    if !args.skip_checks {
+        Box::pin(preflight::check(&args, &text, &before, glimpse, out)).await?;
     }
     if let Some(old) = before.master.clone().filter(|master| !has_state(&master.data_dir)) {
         if args.replace == Some(old.id) {
@@ -74,6 +71,8 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     if let Some(flag) = exposure(&args).filter(|_| joined.master.is_some()) {
         tell!("proffer: this token is for masters, so --{flag} is ignored");
     }
+    let dir = if joined.master.is_some() { &before.data_dir } else { &before.work_dir };
+    node::install::ensure(&args.places, dir, out)?;
     let node = match (&joined.master, key) {
         (Some(keys), key) => Node::Master(
             keys.master_id,
@@ -106,7 +105,7 @@ pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
         tell!("settings were carried over from {}", File::retired(&daemon.settings(&args.places)).display());
     }
     let record = serde_json::json!({ "node": kind, "master_id": id, "cluster_id": cluster });
-    out.said(&record, &sentence)
+    Ok((record, sentence))
 }
 
 /// The given flag, and setting of that name, that makes an agent face the outside.
@@ -329,13 +328,15 @@ fn reason(error: &std::io::Error) -> String {
     }
 }
 
-/// How this clock stands to another, if that matters.
-fn difference(there: SystemTime) -> Option<String> {
-    let (apart, word) = match SystemTime::now().duration_since(there) {
-        Ok(ahead) => (ahead, "ahead of"),
-        Err(error) => (error.duration(), "behind"),
-    };
-    (apart > CLOCKS_DIFFER).then(|| format!("{} s {word}", apart.as_secs()))
+fn agent_address(args: &JoinArgs) -> Result<Option<IpAddr>, Failure> {
+    let Some(given) = &args.advertise else { return Ok(None) };
+    given.parse::<SocketAddr>().map(|it| Some(it.ip())).map_err(|_| {
+        Failure::new(
+            Code::Usage,
+            format!("--advertise {given}: an agent advertises an IP address, not a name"),
+        )
+        .next("run this again with the address, or without the flag")
+    })
 }
 
 /// Writes what an agent needs, and starts it.
@@ -351,25 +352,30 @@ async fn agent(
     saved.map_err(|error| Failure::new(Code::Conflict, chain(&error)))?;
     let path = args.places.config_dir.join("agent.toml");
     if File::read(&path)?.is_none() {
-        let mut settings = vec![("masters", list(masters(joined, &args.addresses.0)))];
+        let mut masters = masters(joined, &args.addresses.0);
+        // Here the name of this machine's master may resolve to a loopback address on which it does not listen.
+        let local = before
+            .master
+            .as_ref()
+            .filter(|it| masters.contains(&it.advertise) && !it.local.ip().is_loopback());
+        masters.extend(local.map(|it| it.local.to_string()).filter(|it| !masters.contains(it)));
+        let mut settings = vec![("masters", list(masters))];
         let dirs = [("work-dir", &args.work_dir), ("runtime-dir", &args.runtime_dir)];
         settings.extend(dirs.into_iter().filter_map(|(key, dir)| Some((key, path_value(dir.as_ref()?)))));
         settings.extend(args.listen.map(|listen| ("listen", Value::from(listen.to_string()))));
         settings.extend(exposure(args).map(|flag| (flag, Value::from(true))));
-        if let Some(given) = &args.advertise {
-            let address = given.parse::<SocketAddr>().map_err(|_| {
-                Failure::new(
-                    Code::Usage,
-                    format!("--advertise {given}: an agent advertises an IP address, not a name"),
-                )
-                .next("run this again with the address, or without the flag")
-            })?;
-            settings.push(("advertise", Value::from(address.ip().to_string())));
-        }
+        settings.extend(agent_address(args)?.map(|it| ("advertise", Value::from(it.to_string()))));
         if let Some(former) = &before.former_agent {
             former.carry_over(&mut settings, &[]);
         }
         File::write(&path, "join", &settings)?;
+    } else if let Ok(Some(given)) = agent_address(args)
+        && File::read(&path)?.and_then(|file| file.text("advertise")) != Some(given.to_string())
+    {
+        tell!(
+            "proffer: warning: --advertise is ignored, because {} exists: set `advertise` there",
+            path.display()
+        );
     }
     let agent = Agent::read(&args.places.config_dir)?.expect("it was read or written just now");
     let health = http::health(agent.local).await;

@@ -9,6 +9,7 @@ pub(crate) mod cluster;
 pub(crate) mod complete;
 pub(crate) mod context;
 pub(crate) mod dev;
+pub(crate) mod doctor;
 pub(crate) mod events;
 pub(crate) mod executor;
 pub(crate) mod framework;
@@ -87,7 +88,9 @@ pub(crate) fn version(out: &Out) -> Result<(), Failure> {
 /// `proffer status`
 pub(crate) async fn status(cluster: &Cluster, out: &Out) -> Result<(), Failure> {
     let (view, summary) = cluster.admin.status().await?;
-    let warnings = package::full_pods(cluster).await;
+    let mut warnings = package::full_pods(cluster).await;
+    // Masters before 0.5 have no settings.
+    warnings.extend(cluster.admin.settings().await.into_iter().flatten().filter_map(|it| it.warning));
     out.status(&Status { warnings, ..Status::new(view.cluster, summary) })
 }
 

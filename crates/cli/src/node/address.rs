@@ -1,44 +1,38 @@
 //! Where others reach this machine.
 
-use std::fs;
-use std::net::IpAddr;
-use std::path::Path;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Duration;
 
-use nix::ifaddrs::getifaddrs;
-use nix::net::if_::InterfaceFlags;
+use proffer_support::address::{self, Own};
 
 use crate::fail::{Code, Failure};
 
-/// An address of an interface.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Own {
-    interface: String,
-    address: IpAddr,
-    /// A bridge without a default route: containers or virtual machines of this host are behind it.
-    inward: bool,
-}
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The only address at which others reach this machine.
 pub(crate) fn own() -> Result<IpAddr, Failure> {
-    let interfaces = getifaddrs().map_err(|errno| {
-        Failure::new(Code::Failed, format!("cannot list this machine's addresses: {errno}"))
-    })?;
-    let outward = default_routes();
-    let up = interfaces.filter(|one| one.flags.contains(InterfaceFlags::IFF_UP));
-    let own = up.filter_map(|one| {
-        let storage = one.address?;
-        let v4 = storage.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-        let address = v4.or_else(|| storage.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))?;
-        let is_bridge = Path::new("/sys/class/net").join(&one.interface_name).join("bridge").exists();
-        let inward = is_bridge && !outward.contains(&one.interface_name);
-        Some(Own { interface: one.interface_name, address, inward })
-    });
-    choose(own.collect())
+    choose(address::all())
+}
+
+/// The addresses of `HOST:PORT`; none if the lookup fails.
+pub(crate) async fn resolve(address: &str) -> Vec<IpAddr> {
+    let found = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(address)).await;
+    found.into_iter().flatten().flatten().map(|it| it.ip()).collect()
+}
+
+/// An address of the family on which a master must listen to be reached at `advertise`. IPv6 includes IPv4.
+pub(crate) async fn family(advertise: &str) -> IpAddr {
+    if let Ok(literal) = advertise.parse::<SocketAddr>() {
+        return literal.ip();
+    }
+    let named = resolve(advertise).await;
+    let named = address::all().into_iter().filter(|own| own.is_for_others() && named.contains(&own.address));
+    let named = named.map(|own| own.address).min_by_key(IpAddr::is_ipv6);
+    named.or_else(address::primary).unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED))
 }
 
 fn choose(own: Vec<Own>) -> Result<IpAddr, Failure> {
-    let mut reachable: Vec<Own> =
-        own.into_iter().filter(|own| !own.inward && is_for_others(own.address)).collect();
+    let mut reachable: Vec<Own> = own.into_iter().filter(Own::is_for_others).collect();
     // A machine has any number of IPv6 addresses besides, and some of them change.
     if reachable.iter().any(|own| own.address.is_ipv4()) {
         reachable.retain(|own| own.address.is_ipv4());
@@ -58,35 +52,6 @@ fn choose(own: Vec<Own>) -> Result<IpAddr, Failure> {
     ))
 }
 
-fn is_for_others(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(v4) => !v4.is_loopback() && !v4.is_link_local() && !v4.is_unspecified(),
-        IpAddr::V6(v6) => !v6.is_loopback() && !v6.is_unicast_link_local() && !v6.is_unspecified(),
-    }
-}
-
-/// The interfaces that lead everywhere.
-fn default_routes() -> Vec<String> {
-    let read = |name: &str| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default();
-    routes_v4(&read("route")).chain(routes_v6(&read("ipv6_route"))).map(str::to_owned).collect()
-}
-
-/// Lines are: interface, destination, gateway, flags, three numbers, mask.
-fn routes_v4(table: &str) -> impl Iterator<Item = &str> {
-    table.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        (fields.get(1) == Some(&"00000000") && fields.get(7) == Some(&"00000000")).then(|| fields[0])
-    })
-}
-
-/// Lines are: destination, its length, and more; the interface is the last.
-fn routes_v6(table: &str) -> impl Iterator<Item = &str> {
-    table.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        (fields.get(1) == Some(&"00")).then(|| fields.last().copied()).flatten()
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -96,6 +61,7 @@ mod tests {
             interface: (*interface).into(),
             address: address.parse().expect("an address"),
             inward: interface.starts_with("docker"),
+            has_default_route: false,
         };
         choose(list.iter().map(own).collect()).map(|ip| ip.to_string()).map_err(|failure| failure.to_string())
     }
@@ -122,20 +88,5 @@ mod tests {
             assert!(failure.contains(part), "{part} in {failure}");
         }
         assert!(chosen(&[("lo", "127.0.0.1")]).expect_err("none").contains("no address"));
-    }
-
-    #[test]
-    fn default_routes_are_read_as_the_kernel_writes_them() {
-        let v4 = "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT\n\
-                  eth0\t00000000\t010000C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
-                  br0\t000000C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
-        assert_eq!(routes_v4(v4).collect::<Vec<_>>(), ["eth0"]);
-        let zero = "0".repeat(32);
-        let v6 = format!(
-            "{zero} 00 {zero} 00 fe800000000000000000000000000001 00000400 1 0 00000003 eth1\n\
-                          fe80{} 40 {zero} 00 {zero} 00000100 1 0 00000001 br0\n",
-            &zero[4..]
-        );
-        assert_eq!(routes_v6(&v6).collect::<Vec<_>>(), ["eth1"]);
     }
 }

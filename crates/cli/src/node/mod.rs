@@ -1,7 +1,11 @@
 //! This machine as a node of a cluster: its addresses, settings and daemons.
 
 pub(crate) mod address;
+pub(crate) mod checks;
 pub(crate) mod http;
+pub(crate) mod install;
+pub(crate) mod linux;
+pub(crate) mod pool;
 pub(crate) mod root;
 pub(crate) mod service;
 pub(crate) mod services;

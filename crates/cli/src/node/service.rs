@@ -108,12 +108,20 @@ impl Service {
 
 /// Whether systemd starts the daemons of these directories.
 pub(super) fn is_systemd(places: &Places) -> bool {
-    places.config_dir == Path::new(Places::CONFIG_DIR) && Path::new(BOOTED).is_dir()
+    places.config_dir == Path::new(Places::CONFIG_DIR) && has_systemd()
+}
+
+pub(super) fn has_systemd() -> bool {
+    Path::new(BOOTED).is_dir()
 }
 
 /// `proffer-KIND`, apart from this process and its settings.
 pub(super) fn command(kind: &str) -> Command {
-    let mut command = Command::new(beside(&format!("proffer-{kind}")));
+    command_at(&beside(&format!("proffer-{kind}")))
+}
+
+pub(super) fn command_at(program: &Path) -> Command {
+    let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
         if text.starts_with(SETTINGS_PREFIX) && text != LOG_SETTING {
@@ -141,7 +149,12 @@ pub(super) fn spawn(mut command: Command, path: &Path) -> Result<Child, Failure>
 
 /// Whether systemd runs the daemon with these settings.
 pub(crate) fn uses_unit(daemon: Daemon, places: &Places) -> bool {
-    is_systemd(places) && daemon.settings(places).exists() && systemctl(&["cat"], daemon.name()).is_ok()
+    is_systemd(places) && daemon.settings(places).exists() && unit(daemon).is_some()
+}
+
+/// The text of the daemon's unit, with its drop-ins.
+pub(super) fn unit(daemon: Daemon) -> Option<String> {
+    tool("systemctl", &["cat", &format!("proffer-{}", daemon.name())]).ok()
 }
 
 /// Whether `proffer-KIND` is running or stopping.
@@ -152,15 +165,26 @@ pub(super) fn is_unit_active(kind: &str) -> bool {
 
 pub(super) fn systemctl(verb: &[&str], kind: &str) -> Result<(), Failure> {
     let unit = format!("proffer-{kind}");
-    let output = Command::new("systemctl").args(verb).arg(&unit).stdin(Stdio::null()).output();
-    let output =
-        output.map_err(|error| Failure::new(Code::Failed, format!("cannot run systemctl: {error}")))?;
+    let done = tool("systemctl", &[verb, &[unit.as_str()]].concat());
+    done.map(drop).map_err(|failure| {
+        let log = tool(
+            "journalctl",
+            &["--quiet", "--output=cat", "--since=-2min", "--lines=3", "--identifier", &unit],
+        );
+        let lines = Vec::from_iter(log.iter().flat_map(|log| log.lines()).map(|line| format!("{line}\n  ")));
+        failure.next(format!("{}see `journalctl -u {unit}`", lines.concat()))
+    })
+}
+
+/// Runs a program, and returns its output.
+pub(super) fn tool(program: &str, args: &[&str]) -> Result<String, Failure> {
+    let output = Command::new(program).args(args).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| failed("run", Path::new(program), &error))?;
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let why = String::from_utf8_lossy(&output.stderr).trim().to_owned();
-    let what = format!("`systemctl {} {unit}`: {why}", verb.join(" "));
-    Err(Failure::new(Code::Failed, what).next(format!("see `journalctl -u {unit}`")))
+    let why = String::from_utf8_lossy(&output.stderr);
+    Err(Failure::new(Code::Failed, format!("`{program} {}`: {}", args.join(" "), why.trim())))
 }
 
 /// A program that is installed with this one.

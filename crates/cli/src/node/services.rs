@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use super::service::{command, is_systemd, spawn};
+use super::service::{command, is_systemd, spawn, systemctl};
 use super::settings::Master;
 use super::{failed, stop};
 use crate::args::access::Places;
@@ -42,6 +42,13 @@ pub(crate) fn start(master: &Master, places: &Places) {
     }
     if let Err(failure) = start_process(master, places) {
         tell!("{failure}\n  services are not available until proffer-services runs on a master");
+    }
+}
+
+/// Restarts it if systemd runs it. Its unit may be masked.
+pub(crate) fn restart_unit(places: &Places) {
+    if is_systemd(places) {
+        let _ = systemctl(&["try-restart"], "services");
     }
 }
 

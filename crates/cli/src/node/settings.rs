@@ -19,7 +19,7 @@ pub(crate) const MASTER_PORT: u16 = 5050;
 pub(crate) const DATA_DIR: &str = "/var/lib/proffer/master";
 pub(crate) const WORK_DIR: &str = "/var/lib/proffer/agent";
 pub(crate) const RUNTIME_DIR: &str = "/run/proffer";
-const AGENT_LISTENS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5051);
+pub(super) const AGENT_LISTENS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 5051);
 
 /// A settings file.
 #[derive(Debug)]
@@ -105,7 +105,7 @@ impl File {
     }
 
     /// Where the daemon listens, as seen from this machine.
-    fn local(&self, default: SocketAddr) -> SocketAddr {
+    pub(super) fn local(&self, default: SocketAddr) -> SocketAddr {
         let listen = self.text("listen").map(|text| {
             let text = text.trim().trim_start_matches("http://").trim_end_matches('/').to_owned();
             text.parse().ok().or_else(|| Some(SocketAddr::new(text.parse().ok()?, default.port())))

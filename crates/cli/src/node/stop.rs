@@ -9,11 +9,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, Signal};
 use tokio::time::{Instant, sleep};
 
-use super::failed;
 use super::service::{is_unit_active, systemctl, uses_unit};
+use super::{failed, linux};
 use crate::args::access::Places;
 use crate::args::reset::Daemon;
 use crate::fail::{Code, Failure};
@@ -66,7 +66,7 @@ pub(super) async fn stop_process(name: &str, dir: &Path) -> Result<Option<Invoca
         let Some((process, started)) = holder(name, &dir.join("lock")) else { break };
         invocation = Some(started);
         // It may just have exited.
-        let _ = pidfd_send_signal(&process, signal);
+        let _ = linux::pidfd_send_signal(&process, signal);
         wait(EXIT_TIMEOUT, || !is_running(dir)).await;
     }
     if is_running(dir) {
@@ -104,7 +104,7 @@ fn holder(name: &str, lock: &Path) -> Option<(OwnedFd, Invocation)> {
             return None;
         }
         // Opened before the check, so that a reused process id is never signalled.
-        let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
+        let process = linux::pidfd_open(pid).ok()?;
         fs::read_dir(dir.join("fd")).ok()?.flatten().find(|fd| {
             let same = fs::metadata(fd.path())
                 .is_ok_and(|file| (file.dev(), file.ino()) == (lock.dev(), lock.ino()));

@@ -53,7 +53,13 @@ pub enum Error {
     },
     /// A controller that limits need is neither in the v2 tree nor mounted as a v1 hierarchy.
     #[error(
-        "cgroup controllers missing: {missing} (neither v1 nor v2 under {root} has all of cpu, memory, pids)"
+        "cgroup controllers missing: {missing} (neither v1 nor v2 under {root} has all of cpu, memory, pids); {}",
+        match missing.as_str() {
+            "memory" => "add `cgroup_enable=memory` to the kernel's command line (/boot/firmware/cmdline.txt on Raspberry \
+                         Pi OS), remove any `cgroup_disable=memory` from it, and reboot",
+            _ => "mount cgroups at /sys/fs/cgroup, and remove `cgroup_disable` from the kernel's command line. A container \
+                  needs them delegated, or `--containerizer process`, which does not isolate tasks",
+        }
     )]
     Controllers {
         /// Their names.

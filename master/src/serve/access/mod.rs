@@ -169,6 +169,8 @@ impl AccessService for Access {
         }
         let master = match (known.node, request.master_id) {
             (NodeKind::Agent, 0) | (NodeKind::Master, 0) => None,
+            // `proffer join` learns a token's kind from this refusal, which needs no log entry.
+            (NodeKind::Master, u64::MAX) => return Err(status::rejected(Rejection::UnknownMaster)),
             (NodeKind::Master, id) => Some(MasterId(id)),
             (NodeKind::Agent, _) => return Err(status::rejected(Rejection::JoinTokenForOther)),
         };

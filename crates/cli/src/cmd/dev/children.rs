@@ -58,7 +58,7 @@ pub(super) struct Children {
 impl Children {
     /// Makes this process the parent of whatever its descendants leave behind.
     pub(super) fn new() -> Result<Self, Failure> {
-        nix::sys::prctl::set_child_subreaper(true)
+        crate::node::linux::become_subreaper()
             .map_err(|errno| Failure::new(Code::Failed, format!("cannot become a subreaper: {errno}")))?;
         let changed = signal(SignalKind::child())
             .map_err(|error| Failure::new(Code::Failed, format!("cannot listen for SIGCHLD: {error}")))?;

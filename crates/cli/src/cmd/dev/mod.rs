@@ -4,7 +4,7 @@ mod agent_flags;
 mod children;
 mod layout;
 pub(crate) mod machines;
-mod programs;
+pub(crate) mod programs;
 mod public;
 mod secure;
 mod share;

@@ -18,7 +18,7 @@ pub(super) fn find(services: bool) -> Result<PathBuf, Failure> {
 }
 
 /// This program's directory, if it has the others too.
-pub(super) fn beside<'a>(needed: impl Iterator<Item = &'a str>) -> Result<PathBuf, Failure> {
+pub(crate) fn beside<'a>(needed: impl Iterator<Item = &'a str>) -> Result<PathBuf, Failure> {
     let failed =
         |error| Failure::new(Code::Failed, format!("cannot find the directory of this binary: {error}"));
     let own = std::env::current_exe().map_err(failed)?;

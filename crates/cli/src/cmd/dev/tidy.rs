@@ -4,8 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use nix::mount::{MntFlags, umount2};
-
+use crate::node::linux;
 use crate::render::tell;
 
 /// Unmounts whatever is mounted below `dir`.
@@ -13,7 +12,7 @@ pub(super) fn unmount_below(dir: &Path) {
     let Ok(mounts) = fs::read_to_string("/proc/self/mountinfo") else { return };
     // The youngest first: mounts lie on mounts.
     for point in mounts_below(&mounts, dir).into_iter().rev() {
-        if let Err(errno) = umount2(&point, MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW) {
+        if let Err(errno) = linux::unmount(&point) {
             tell!("proffer dev: cannot unmount {}: {errno}", point.display());
         }
     }

@@ -183,7 +183,7 @@ fn store_keys(
 }
 
 /// The listen and advertised addresses: from the settings, the flags, the settings before a reset, or the route to the leader.
-fn addresses(args: &JoinArgs, before: &Before, from: IpAddr) -> (SocketAddr, String) {
+pub(super) fn addresses(args: &JoinArgs, before: &Before, from: IpAddr) -> (SocketAddr, String) {
     if let Some(master) = &before.master {
         return (master.local, master.advertise.clone());
     }

@@ -132,7 +132,8 @@ async fn may_be_installed(cluster: &Cluster, name: &str) -> bool {
 }
 
 /// Runs a command line whose first word is not one of proffer's. `unknown` is the error if it is no installation's either.
-pub(crate) async fn run(cluster: &Cluster, name: &str, unknown: &clap::Error) -> Result<u8, Failure> {
+pub(crate) async fn run(cluster: &Cluster, typed: &str, unknown: &clap::Error) -> Result<u8, Failure> {
+    let name = typed.strip_prefix('/').unwrap_or(typed);
     let is_package = proffer_packages::built_in().iter().any(|package| package.about().name == name);
     if !is_package && !may_be_installed(cluster, name).await {
         unknown.exit();
@@ -141,8 +142,12 @@ pub(crate) async fn run(cluster: &Cluster, name: &str, unknown: &clap::Error) ->
     let next =
         if is_package { format!("proffer package install {name}") } else { "proffer package list".into() };
     let (detail, package) = lookup(cluster, name).await?.ok_or_else(|| missing.next(next))?;
-    let matches = Cli::definition().subcommand(definition(name, &package)?).get_matches();
-    let own = matches.subcommand_matches(name).unwrap_or_else(|| unknown.exit());
+    let (all, commands) = (Cli::definition(), definition(typed, &package)?);
+    let matches = match all.find_subcommand(typed) {
+        Some(_) => all.mut_subcommand(typed, |_| commands).get_matches(),
+        None => all.subcommand(commands).get_matches(),
+    };
+    let own = matches.subcommand_matches(typed).unwrap_or_else(|| unknown.exit());
     let out = Cli::output(&matches);
     let cluster = Cluster { quiet: out.is_quiet(), ..cluster.clone() };
     perform(&cluster, &detail, &selected(&package, own)?, &out).await

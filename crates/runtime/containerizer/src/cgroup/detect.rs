@@ -33,6 +33,8 @@ pub(crate) enum Layout {
         mounts: BTreeMap<String, PathBuf>,
         /// A v2 tree beside them that has hugetlb, which then no v1 hierarchy can have.
         unified: Option<PathBuf>,
+        /// A v2 tree beside them, whatever its controllers.
+        beside: Option<PathBuf>,
         /// The hierarchy by which systemd knows what belongs to its units.
         units: Option<PathBuf>,
     },
@@ -75,12 +77,12 @@ impl Layout {
         }
     }
 
-    /// v1: the further mount points, in which only those containers have a group that ask for something there.
+    /// v1: the further mount points, in which only those containers have a group that ask for something there, and the v2 tree.
     pub(crate) fn further_roots(&self) -> Vec<PathBuf> {
-        let Self::V1 { mounts, unified, .. } = self else { return Vec::new() };
+        let Self::V1 { mounts, beside, .. } = self else { return Vec::new() };
         let standing = self.roots();
         let mut roots: Vec<PathBuf> = Vec::new();
-        for root in OPTIONAL.iter().filter_map(|name| mounts.get(*name)).chain(unified) {
+        for root in OPTIONAL.iter().filter_map(|name| mounts.get(*name)).chain(beside) {
             if !standing.contains(root) && !roots.contains(root) {
                 roots.push(root.clone());
             }
@@ -107,6 +109,14 @@ impl Layout {
         }
     }
 
+    /// The root in the v2 tree, which v1 may have beside its hierarchies.
+    pub(crate) fn v2_root(&self) -> Option<&Path> {
+        match self {
+            Self::V2 { root, .. } => Some(root),
+            Self::V1 { beside, .. } => beside.as_deref(),
+        }
+    }
+
     /// v1: where systemd knows what belongs to its units.
     pub(crate) fn units(&self) -> Option<&Path> {
         match self {
@@ -126,7 +136,13 @@ pub(crate) fn detect(root: Option<&Path>) -> Result<Layout, Error> {
     let mounts =
         fs::read_to_string(&path).map_err(|source| Error::Path { operation: "read", path, source })?;
     let controllers = |mount: &Path| fs::read_to_string(mount.join("cgroup.controllers")).unwrap_or_default();
-    find(&mounts, root, controllers)
+    let mut layout = find(&mounts, root, controllers)?;
+    if let Layout::V1 { unified, beside, .. } = &mut layout {
+        for tree in [unified, beside] {
+            tree.take_if(|it| rustix::fs::access(it.as_path(), rustix::fs::Access::WRITE_OK).is_err());
+        }
+    }
+    Ok(layout)
 }
 
 fn find(
@@ -134,8 +150,8 @@ fn find(
     root: Option<&Path>,
     controllers_at: impl Fn(&Path) -> String,
 ) -> Result<Layout, Error> {
-    let mut v1 = BTreeMap::new();
-    let (mut unified, mut units) = (None, None);
+    let (mut v1, mut in_v2) = (BTreeMap::new(), String::new());
+    let (mut unified, mut beside, mut units) = (None, None, None);
     for line in mountinfo.lines() {
         let Some(mount) = Mount::parse(line) else { continue };
         if root.is_some_and(|root| !mount.point.starts_with(root)) {
@@ -147,9 +163,11 @@ fn find(
                 let (root, mount) = (mount.point.clone(), mount.point);
                 return Ok(Layout::V2 { root, mount, controllers, unit: None });
             }
+            beside.get_or_insert_with(|| mount.point.clone());
             if present.split_whitespace().any(|name| name == "hugetlb") {
                 unified.get_or_insert(mount.point);
             }
+            in_v2 = present;
         } else {
             for option in mount.options.split(',') {
                 let name = if option == "blkio" { "io" } else { option };
@@ -162,10 +180,13 @@ fn find(
             }
         }
     }
-    let missing: Vec<_> = NEEDED.into_iter().filter(|name| !v1.contains_key(*name)).collect();
+    let mut missing: Vec<_> = NEEDED.into_iter().filter(|name| !v1.contains_key(*name)).collect();
     if missing.is_empty() {
         let unified = unified.filter(|_| !v1.contains_key("hugetlb"));
-        return Ok(Layout::V1 { mounts: v1, unified, units });
+        return Ok(Layout::V1 { mounts: v1, unified, beside, units });
+    }
+    if missing.len() == NEEDED.len() {
+        missing.retain(|name| !in_v2.split_whitespace().any(|present| present == *name));
     }
     let root = root.map_or_else(|| "any mount".to_owned(), |root| root.display().to_string());
     Err(Error::Controllers { missing: missing.join(", "), root })
@@ -234,6 +255,13 @@ mod tests {
         assert_eq!(v1.further_roots(), further);
         assert_eq!(v1.root_of("io"), Some(further[1].as_path()));
         assert!(v1.speaks_v2("hugetlb") && !v1.speaks_v2("io") && v1.root_of("devices").is_none());
+    }
+
+    #[test]
+    fn a_disabled_memory_controller_has_its_remedy() {
+        let v2 = "30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw";
+        let error = find(v2, None, |_| "cpuset cpu io pids".into()).unwrap_err().to_string();
+        assert!(error.contains("missing: memory (") && error.contains("cgroup_enable=memory"), "{error}");
     }
 
     #[test]

@@ -10,11 +10,13 @@
 //! On v2 that is one tree, at its root or below a [`unit`] of systemd. On v1 it is repeated in each hierarchy we use: cpu,
 //! memory and pids (which limits need), cpuacct (usage) and freezer (an orderly end) where they are mounted; devices and
 //! hugetlb, where containers share a group; those two, cpuset and blkio for containers that ask for something there.
+//! A v2 tree beside them has a group for each container too, because [`sockets`] can be filtered only there.
 //!
 //! cgroups-rs writes the limits. Its deletion sleeps and stops at the first failing hierarchy, its readers take a
 //! group that has vanished for one that uses nothing, and its builder makes a directory in every hierarchy of the
 //! machine: making, reading and removing are therefore done here.
 
+mod bpf;
 mod cpu;
 mod cpuset;
 mod detect;
@@ -27,7 +29,10 @@ mod hugetlb;
 mod io;
 mod memory;
 mod pids;
+mod private_v2;
+pub(crate) mod probe;
 mod slots;
+mod sockets;
 mod tree;
 #[cfg(test)]
 mod tree_tests;
@@ -45,6 +50,8 @@ use crate::Error;
 pub(crate) use detect::{Layout, detect};
 pub(crate) use group::{Entry, Extras, Limits, Room};
 pub(crate) use proffer_lifecycle::Counters;
+pub(crate) use sockets::Programs;
+pub use sockets::Translation;
 pub(crate) use tree::Tree;
 pub(crate) use unit::enter;
 
