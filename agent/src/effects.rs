@@ -225,6 +225,11 @@ impl Effects {
                 }
             }
             Effect::Unmake(launch) => self.makers.unmake(launch),
+            Effect::Metadata(policy) => {
+                if let Some(cloud) = &mut self.makers.cloud {
+                    cloud.set_policy(policy, core, &mut *self.containerizer);
+                }
+            }
             Effect::Volumes(job) => self.makers.volumes.run(job),
             Effect::Launch { order, instance } => self.launch(core, &order, instance),
             Effect::LaunchGroup { orders, instance } => self.launch_group(core, &orders, instance),

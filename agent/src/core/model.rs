@@ -284,7 +284,7 @@ impl World {
                 self.containers.remove(&launch);
             }
             Effect::Send(report) => self.report(report),
-            Effect::Reconnect(_) | Effect::OpenData { .. } | Effect::Volumes(_) => {}
+            Effect::Reconnect(_) | Effect::OpenData { .. } | Effect::Metadata(_) | Effect::Volumes(_) => {}
             Effect::Stop(fatal) => panic!("{fatal}"),
         }
     }

@@ -253,6 +253,7 @@ fn short(effect: &Effect) -> String {
         }
         Effect::Kill { launch, grace_ms } => format!("kill {} {grace_ms}", launch.0),
         Effect::Forget(launch) => format!("forget {}", launch.0),
+        Effect::Metadata(policy) => format!("metadata {}", policy.roles),
         Effect::OpenData { launch, .. } => format!("data {}", launch.0),
         Effect::Reconnect(why) => format!("reconnect {why:?}"),
         Effect::Stop(_) => "stop".into(),

@@ -29,7 +29,7 @@ fn take_changes(bytes: &mut Vec<u8>) -> Vec<EndpointTable> {
 }
 
 /// Replaces a file so that readers see the old or the new one.
-pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
+pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
     let new = path.with_extension("new");
     let mut file = File::create(&new)?;
     file.write_all(bytes)?;

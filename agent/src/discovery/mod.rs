@@ -39,6 +39,7 @@ use tokio::sync::watch;
 use crate::config::Config;
 use crate::make::Names;
 use journal::Table;
+pub(crate) use journal::replace;
 pub use process::dns_process;
 use process::{Identity, Server, Sockets};
 
@@ -276,7 +277,7 @@ impl Discovery {
     pub(crate) fn set_lost(&self, agents: BTreeSet<u64>) {
         let Some(node) = self.0.as_ref().filter(|_| self.lost() != agents) else { return };
         // After a failure, the next call tries again.
-        if journal::replace(&node.files.lost(), serde_json::json!(agents).to_string().as_bytes()).is_ok() {
+        if replace(&node.files.lost(), serde_json::json!(agents).to_string().as_bytes()).is_ok() {
             tracing::info!(?agents, "the agents that do not respond through the tunnel have changed");
             *lock(&node.lost) = agents;
             node.overlay.send_modify(|_| {});
@@ -378,7 +379,7 @@ impl Node {
 impl Serving {
     fn write_masters(&self, files: &Files) -> io::Result<()> {
         if let Some(masters) = &self.masters {
-            journal::replace(&files.masters(), &serde_json::to_vec(masters)?)?;
+            replace(&files.masters(), &serde_json::to_vec(masters)?)?;
             self.server.notify(files);
         }
         Ok(())

@@ -262,7 +262,9 @@ impl Follower {
         };
         let masters = fs::read(self.files.masters()).ok().and_then(|text| serde_json::from_slice(&text).ok());
         let lost = fs::read(self.files.lost()).ok().and_then(|text| serde_json::from_slice(&text).ok());
+        let translation = crate::cloud::saved(&self.files.runtime).translation;
         let mut state = self.state.write();
+        state.translation = translation;
         state.upstreams = upstreams;
         state.zone.lost = lost.unwrap_or_default();
         if let Some(Masters { leader, all }) = masters {

@@ -48,7 +48,7 @@ impl Watchers {
             let backends = state.read().zone.backends(from, slot, port);
             let is_member = state.read().zone.networks.of(backend.ip()).is_some();
             let is_abandoned = !(backends.is_empty() || backends.contains(&backend))
-                && (timeout(PROBE_TIMEOUT, connect(backend, is_member)).await.ok())
+                && (timeout(PROBE_TIMEOUT, connect(backend, is_member, &state)).await.ok())
                     .is_none_or(|it| it.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable));
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             if is_abandoned || all[&path].is_closed() {

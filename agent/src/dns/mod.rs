@@ -39,6 +39,7 @@ pub struct State {
     pub(crate) doubtful: BTreeSet<IpAddr>,
     /// Backends that have not responded to the proxy. Without a leader, nobody else withdraws them.
     pub(crate) unresponsive: BTreeSet<SocketAddr>,
+    pub(crate) translation: Option<proffer_containerizer::Translation>,
 }
 
 /// A [`State`] that can be changed while it is served. Cheap to clone.

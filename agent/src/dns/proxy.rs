@@ -73,7 +73,7 @@ pub(crate) async fn relay<F: Future<Output = ()>>(
     backends.shrink_to_fit();
     for backend in backends {
         let is_member = state.read().zone.networks.of(backend.ip()).is_some();
-        let Some(response) = dial(backend, is_member).await else {
+        let Some(response) = dial(backend, is_member, state).await else {
             if state.write().unresponsive.insert(backend) {
                 tokio::spawn(probe(backend, is_member, state.clone()));
             }
@@ -102,8 +102,8 @@ pub(crate) async fn relay<F: Future<Output = ()>>(
 }
 
 /// `None` if the backend's machine does not respond.
-async fn dial(backend: SocketAddr, is_exempt: bool) -> Option<io::Result<TcpStream>> {
-    let response = timeout(CONNECT_TIMEOUT, connect(backend, is_exempt)).await.ok();
+async fn dial(backend: SocketAddr, is_exempt: bool, state: &Shared) -> Option<io::Result<TcpStream>> {
+    let response = timeout(CONNECT_TIMEOUT, connect(backend, is_exempt, state)).await.ok();
     response.filter(|it| !it.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::HostUnreachable))
 }
 
@@ -111,7 +111,7 @@ async fn dial(backend: SocketAddr, is_exempt: bool) -> Option<io::Result<TcpStre
 async fn probe(backend: SocketAddr, is_exempt: bool, state: Shared) {
     for _ in 0..PROBES_MAX {
         sleep(CONNECT_TIMEOUT).await;
-        if dial(backend, is_exempt).await.is_some() {
+        if dial(backend, is_exempt, &state).await.is_some() {
             break;
         }
     }
@@ -119,7 +119,10 @@ async fn probe(backend: SocketAddr, is_exempt: bool, state: Shared) {
 }
 
 /// The node's rules would judge a connection into a named network by the proxy's address, and not by its client's.
-pub(super) async fn connect(backend: SocketAddr, is_exempt: bool) -> io::Result<TcpStream> {
+pub(super) async fn connect(backend: SocketAddr, is_exempt: bool, state: &Shared) -> io::Result<TcpStream> {
+    // Not every router lets a node reach its own translated address.
+    let own = state.read().translation.filter(|it| it.advertised == backend.ip());
+    let backend = own.map_or(backend, |it| SocketAddr::new(it.local, backend.port()));
     let socket = if backend.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if is_exempt {
         setsockopt(&socket, Mark, &EXEMPT_MARK)?;

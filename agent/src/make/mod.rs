@@ -148,6 +148,7 @@ pub struct Makers {
     pub(crate) discovery: Discovery,
     pub(crate) volumes: Volumes,
     pub(crate) networks: Networks,
+    pub(crate) cloud: Option<crate::cloud::Cloud>,
     pub(crate) shared_dirs: Vec<RoleDir>,
     /// Those of the containerizer, unless it is a fake.
     pub(crate) options: Option<Arc<proffer_containerizer::Options>>,
@@ -199,6 +200,7 @@ impl Makers {
                 networks: Networks::default(),
                 shared_dirs: Vec::new(),
                 options: None,
+                cloud: None,
                 news,
                 launches: BTreeMap::new(),
             },

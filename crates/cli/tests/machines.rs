@@ -14,6 +14,10 @@ mod net;
 
 #[path = "machines/boots.rs"]
 mod boots;
+#[path = "machines/clouds.rs"]
+mod clouds;
+#[path = "machines/doctor.rs"]
+mod doctor;
 #[path = "machines/manual.rs"]
 mod manual;
 #[path = "machines/operator.rs"]

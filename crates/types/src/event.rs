@@ -169,6 +169,8 @@ pub enum AgentOrder {
         /// Void after this (milliseconds).
         expires_ms: u64,
     },
+    /// The metadata policy. It comes after the Welcome and each change, before launches that it applies to.
+    Metadata(Arc<crate::metadata::Policy>),
     /// All records of the agent's volumes. They come after the Welcome and each change, before launches that need them.
     Volumes(Vec<VolumeRecord>),
     /// The session is refused.

@@ -65,6 +65,8 @@ pub const STATUS_BACKLOG: &str = "status_backlog";
 pub const RUN_OPTIONS: &str = "run_options";
 /// Its edge proxy may listen on any port that is not offered to tasks.
 pub const EDGE_ANY_PORT: &str = "edge_any_port";
+/// It enforces the [metadata policy](crate::metadata). No spec implies it.
+pub const METADATA_FILTER: &str = "metadata_filter";
 
 /// The feature of agents with this CPU architecture, as images or Rust name it.
 pub fn of_architecture(name: &str) -> Option<&'static str> {

@@ -38,6 +38,7 @@ pub mod limits;
 pub mod maintenance;
 #[doc(hidden)]
 pub mod master;
+pub mod metadata;
 pub mod names;
 pub mod network;
 #[doc(hidden)]

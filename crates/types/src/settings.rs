@@ -5,13 +5,15 @@ use core::net::IpAddr;
 use ipnet::IpNet;
 
 use crate::canonical::{Canonical, Sink};
-use crate::{Role, names, network};
+use crate::{Role, metadata, names, network};
 
 /// The value that selects the built-in behavior, whatever the configuration files say.
 pub const DEFAULT: &str = "default";
 /// `proffer-services` stores what it imports from its configuration under this prefix and the setting's name.
 pub const IMPORT_PREFIX: &str = "setting:";
 const VALUE_BYTES_MAX: usize = 16 << 10;
+/// The longest [`Name::EdgeStopDelay`], which is part of the proxy's grace period.
+pub const EDGE_STOP_DELAY_MAX_MS: u64 = 120_000;
 
 named_enum!(
     /// A cluster-wide setting.
@@ -26,6 +28,18 @@ named_enum!(
         EdgeAccessLog = 4 "edge-access-log",
         /// The release whose defaults new services and jobs get.
         Defaults = 5 "defaults",
+        /// How long the edge proxy keeps an idle HTTP connection.
+        EdgeKeepAlive = 7 "edge-keep-alive",
+        /// The load balancers whose connections to the edge proxy start with a PROXY header.
+        EdgeProxyProtocol = 8 "edge-proxy-protocol",
+        /// Where the edge proxy reports its health.
+        EdgeHealthPath = 9 "edge-health-path",
+        /// How long the edge proxy fails that check before it stops.
+        EdgeStopDelay = 10 "edge-stop-delay",
+        /// The roles whose tasks may connect to the cloud's metadata service.
+        MetadataRoles = 20 "metadata-roles",
+        /// The addresses of that service.
+        MetadataAddresses = 21 "metadata-addresses",
     }
 );
 
@@ -63,14 +77,36 @@ impl Name {
             (Self::Defaults, value) => Defaults::from_name(value.strip_suffix(".0").unwrap_or(value))
                 .map(|it| it.name().into())
                 .ok_or_else(|| "must be the release 0.5 or 0.6".into()),
+            (Self::MetadataRoles, DEFAULT) => Ok(metadata::Roles::NONE.to_string()),
             (_, DEFAULT) => Ok(DEFAULT.into()),
             (_, "") => Err(format!("is empty: use `{DEFAULT}` for the built-in behavior")),
             (_, value) if value.len() > VALUE_BYTES_MAX => {
                 Err(format!("is longer than {VALUE_BYTES_MAX} bytes"))
             }
+            (Self::MetadataRoles, value) => metadata::Roles::parse(value).map(|roles| roles.to_string()),
+            (Self::MetadataAddresses, value) => {
+                metadata::parse_addresses(value).map(|_| value.split_whitespace().collect())
+            }
             (Self::NetworkPool, value) => network::parse_subnet(value).map(|pool| pool.to_string()),
             (Self::EdgeCertificate, value) => parse_secret(value).map(|_| value.into()),
-            (Self::EdgeTrustedProxies, value) => parse_networks(value).map(|all| format_networks(&all)),
+            (Self::EdgeKeepAlive, value) => match crate::text::parse_duration_ms(value) {
+                Ok(1_000..=7_200_000) => Ok(value.into()),
+                _ => Err("must be a duration from 1s to 2h, such as 620s".into()),
+            },
+            (Self::EdgeStopDelay, value) => match crate::text::parse_duration_ms(value) {
+                Ok(..=EDGE_STOP_DELAY_MAX_MS) => Ok(value.into()),
+                _ => Err("must be a duration from 0s to 2m, such as 30s".into()),
+            },
+            (Self::EdgeHealthPath, value) => {
+                // It becomes a word of HAProxy's configuration.
+                let is_plain = value.bytes().all(|it| it.is_ascii_alphanumeric() || b"/-._~".contains(&it));
+                (is_plain && value.starts_with('/') && value.len() <= 200).then(|| value.into()).ok_or_else(
+                    || "must be a path of up to 200 letters, digits and /-._~, such as /healthz".into(),
+                )
+            }
+            (Self::EdgeTrustedProxies | Self::EdgeProxyProtocol, value) => {
+                parse_networks(value).map(|all| format_networks(&all))
+            }
             (Self::EdgeAccessLog, "true" | "on") => Ok("true".into()),
             (Self::EdgeAccessLog, "false" | "off") => Ok("false".into()),
             (Self::EdgeAccessLog, _) => Err("must be true or false".into()),

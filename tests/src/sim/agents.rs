@@ -475,7 +475,7 @@ impl World {
             Effect::Kill { launch, grace_ms } => self.command(n, Input::Kill { launch, grace_ms }),
             Effect::Forget(launch) => self.command(n, Input::Forget(launch)),
             Effect::Volumes(job) => self.disk_soon(n, DiskEvent::Work(job)),
-            Effect::OpenData { .. } => {}
+            Effect::OpenData { .. } | Effect::Metadata(_) => {}
             Effect::Reconnect(_) => {
                 let live = self.agents[n].live.as_mut().expect("it acts");
                 if let Some(link) = live.link.take() {

@@ -32,7 +32,9 @@ pub(crate) enum ClusterVerb {
     Settings,
     /// Change a cluster-wide setting. It needs no restart, is part of backups, and overrides configuration files.
     #[command(after_help = "Examples:\n  proffer cluster set network-pool 10.64.0.0/10\n  \
+        proffer cluster set metadata-roles eng,data/etl\n  \
         proffer cluster set edge-certificate proffer/edge\n  proffer cluster set edge-trusted-proxies 10.0.5.0/24,192.0.2.7\n  \
+        proffer cluster set edge-proxy-protocol 10.0.5.0/24\n  proffer cluster set edge-keep-alive 620s\n  \
         proffer cluster set edge-access-log true")]
     Set {
         /// The setting, as `proffer cluster settings` lists it.

@@ -422,6 +422,7 @@ impl Broker {
         let seen = hello.last_seq;
         self.welcome(registry, agent, connection, seen);
         self.send_volumes(registry, agent);
+        self.send_metadata(registry, agent);
         for launch in what.forget {
             self.effects.push(Effect::ToAgent { connection, order: AgentOrder::Forget { launch: *launch } });
         }

@@ -108,6 +108,10 @@ impl Broker {
                 other => self.on_change(registry, other, changes),
             }
         }
+        let is_of_framework = matches!(then, Some(Then::Accept { .. } | Then::Call { .. }));
+        if !is_of_framework && changes.iter().any(|change| matches!(change, Change::Answered { .. })) {
+            self.update_metadata(registry);
+        }
         // A reservation counts towards its role's limit. Only an operator's is not made of an offer.
         let is_reserved = !converted.is_empty() && matches!(then, Some(Then::Answer));
         if is_reserved || changes.iter().any(|change| matches!(change, Change::RoleChanged { .. })) {

@@ -172,6 +172,8 @@ pub struct Broker {
     demand_calls: BTreeMap<FrameworkId, BTreeMap<Role, proffer_types::command::CallId>>,
     agents: BTreeMap<AgentId, AgentSession>,
     reported: BTreeMap<AgentId, claims::Reported>,
+    /// What this leader has last sent to agents.
+    metadata: Option<std::sync::Arc<proffer_types::metadata::Policy>>,
     peers: BTreeMap<ConnectionId, Peer>,
     /// Agents whose Hello is not applied yet.
     greeting: BTreeMap<ConnectionId, Box<proffer_types::event::Hello>>,
@@ -222,6 +224,7 @@ impl Broker {
             demand_calls: BTreeMap::new(),
             agents: BTreeMap::new(),
             reported: BTreeMap::new(),
+            metadata: None,
             peers: BTreeMap::new(),
             greeting: BTreeMap::new(),
             held_back: BTreeSet::new(),

@@ -3,11 +3,11 @@
 use proffer_registry::Registry;
 use proffer_types::call::ReplyId;
 use proffer_types::command::{AdminId, Command};
-use proffer_types::event::Refused;
+use proffer_types::event::{AgentOrder, Refused};
 use proffer_types::settings::{Name, SettingOrder, parse_secret};
-use proffer_types::{Action, Caller, Object, Sight, level, network};
+use proffer_types::{Action, AgentId, Caller, Object, Sight, features, level, network};
 
-use crate::{Broker, Then, Waiting};
+use crate::{Broker, Effect, Then, Waiting};
 
 impl Broker {
     pub(crate) fn set_setting(
@@ -27,6 +27,12 @@ impl Broker {
                 format!("names no secret: store it first with `proffer secret put {role}/{name} < FILE`");
             return Err(Refused::Invalid { field: "value".into(), reason });
         }
+        if order.is_import && [Name::MetadataRoles, Name::MetadataAddresses].contains(&order.name) {
+            return Err(Refused::Invalid {
+                field: "is_import".into(),
+                reason: "must be false for this setting".into(),
+            });
+        }
         self.propose_admin(
             registry,
             sight.caller().clone(),
@@ -35,6 +41,23 @@ impl Broker {
             Command::SetSetting { call, order },
         );
         Ok(())
+    }
+
+    /// Sends the metadata policy to an agent that enforces it.
+    pub(crate) fn send_metadata(&mut self, registry: &Registry, agent: AgentId) {
+        let enforces =
+            registry.agent(agent).is_some_and(|it| it.info.features.contains(features::METADATA_FILTER));
+        if let Some(connection) = self.agent_connection(agent).filter(|_| enforces) {
+            let policy = self.metadata.get_or_insert_with(|| registry.metadata_policy().into()).clone();
+            self.effects.push(Effect::ToAgent { connection, order: AgentOrder::Metadata(policy) });
+        }
+    }
+
+    /// Sends it to all of them if it has changed.
+    pub(crate) fn update_metadata(&mut self, registry: &Registry) {
+        if self.metadata.take_if(|sent| **sent != registry.metadata_policy()).is_some() {
+            registry.agents().for_each(|agent| self.send_metadata(registry, agent.id));
+        }
     }
 
     /// Stores `--network-pool`, so that later leaders and backups have it.

@@ -1,6 +1,7 @@
 //! Cluster-wide settings.
 
 use proffer_types::framework::SERVICES_NAME;
+use proffer_types::metadata::Policy;
 use proffer_types::settings::{IMPORT_PREFIX, Name, Setting, SettingOrder};
 
 use crate::Registry;
@@ -14,6 +15,12 @@ impl Registry {
             name.normalize(str::from_utf8(&store.get(&format!("{IMPORT_PREFIX}{name}"))?.value).ok()?).ok()
         };
         Setting { imported: of_services().or(stored.imported), ..stored }
+    }
+
+    /// Imported values do not count, because only an administrator may grant access.
+    pub fn metadata_policy(&self) -> Policy {
+        let set = |name| self.meta.settings.get(&name)?.set.as_deref();
+        Policy::new(set(Name::MetadataRoles), set(Name::MetadataAddresses))
     }
 
     pub(crate) fn set_setting(&mut self, order: &SettingOrder) {

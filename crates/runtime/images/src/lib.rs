@@ -72,6 +72,7 @@ pub use error::Error;
 pub use fill::fill;
 pub use image::Image;
 pub use mirror::Mirror;
+pub use net::set_metadata_addresses;
 pub use proffer_launcher::{User, UserError};
 pub use reference::{Reference, ReferenceError};
 pub use store::{Listed, Listing, Options, Phase, Pinned, Progress, Prune, Pruned, RoleCredentials, Store};

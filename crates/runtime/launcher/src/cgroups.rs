@@ -77,9 +77,10 @@ impl Hierarchies {
         sys::mount(None, place, None, libc::MS_REMOUNT | libc::MS_RDONLY | flags, None).map_err(at)
     }
 
-    /// What a container sees that enters these groups: a directory of v2, or files of v1.
+    /// What a container sees that enters these groups: files of v1, or else a directory of v2.
     pub(crate) fn mounts(&self, v2: Option<BorrowedFd<'_>>, v1: &[BorrowedFd<'_>]) -> Vec<CgroupMount<'_>> {
-        let unified = v2.map(|_| CgroupMount { kind: "cgroup2", target: PLACE, options: "" });
+        let unified =
+            v2.filter(|_| v1.is_empty()).map(|_| CgroupMount { kind: "cgroup2", target: PLACE, options: "" });
         let devices = v1.iter().filter_map(|file| Some(nix::sys::stat::fstat(file.as_fd()).ok()?.st_dev));
         let shown = devices.filter_map(|device| self.0.get(&device)).map(|hierarchy| CgroupMount {
             kind: "cgroup",

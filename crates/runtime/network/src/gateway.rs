@@ -76,7 +76,7 @@ pub(crate) struct Gateway {
     /// The link's alias, which `ip link` shows. Another agent with the same name has another one.
     owner: String,
     name: String,
-    link_local: bool,
+    link_local: crate::LinkLocal,
     redirects: Vec<Redirect>,
 }
 
@@ -143,7 +143,7 @@ impl Gateway {
             table: options.table(),
             owner: format!("containers of the proffer agent with {}", options.directory.display()),
             name: options.name.clone(),
-            link_local: options.link_local,
+            link_local: options.link_local.clone(),
             redirects: options.redirects.clone(),
         }
     }
@@ -236,7 +236,7 @@ impl Gateway {
             link: &self.link,
             subnet: shared.subnet,
             gateway: port(shared.subnet).address,
-            link_local: self.link_local,
+            link_local: self.link_local.get(),
             redirects: &self.redirects,
             opened: &opened,
         };

@@ -30,7 +30,7 @@
 //! | a container | other machines | yes, from the node's address |
 //! | a container | the node's other addresses | yes, like another machine: a framework that runs in a container needs its master |
 //! | a container | the node's 127.0.0.1 and abstract sockets | no, except by [`Options::redirects`] |
-//! | a container | link-local addresses, such as a cloud's metadata service | only name servers, unless [`Options::link_local`] |
+//! | a container | link-local addresses, such as a cloud's metadata service | only DNS and NTP, unless in [`Options::link_local`] |
 //!
 //! A namespace from [`isolated`] reaches itself and nothing else. Containers in named networks ([`Maker::apply`]) reach each other
 //! across nodes: see `overlay/mod.rs`.
@@ -65,6 +65,7 @@ mod firewall;
 mod gateway;
 mod guard;
 mod lazy;
+mod link_local;
 mod maker;
 mod namespace;
 mod netlink;
@@ -86,6 +87,7 @@ pub use error::Error;
 pub use firewall::{Blocker, watch_firewall};
 pub use ipnet::Ipv4Net;
 pub use lazy::LazyMaker;
+pub use link_local::LinkLocal;
 pub use maker::{Made, Maker};
 pub use namespace::isolated;
 pub use options::{Options, parse_subnet};

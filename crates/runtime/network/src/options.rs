@@ -34,9 +34,9 @@ pub struct Options {
     pub subnet: Option<Ipv4Net>,
     /// The largest packet. Without it, that of the machine's default route.
     pub mtu: Option<u32>,
-    /// Whether containers reach link-local addresses (169.254.0.0/16). That is where clouds give a machine its
-    /// credentials, so the default is no. Name servers there (port 53) always answer.
-    pub link_local: bool,
+    /// The link-local addresses (169.254.0.0/16) that containers reach. That is where clouds give a machine its
+    /// credentials, so the default is none. DNS and NTP always pass.
+    pub link_local: crate::LinkLocal,
     /// Addresses that lead containers to servers on the node's loopback.
     pub redirects: Vec<Redirect>,
 }
@@ -67,7 +67,7 @@ impl Options {
             directory: directory.into(),
             subnet: None,
             mtu: None,
-            link_local: false,
+            link_local: crate::LinkLocal::default(),
             redirects: Vec::new(),
         }
     }

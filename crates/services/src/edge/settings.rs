@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proffer_client::RefusedKind;
 use proffer_types::settings::{IMPORT_PREFIX, Name, Setting, format_networks, parse_networks};
+use proffer_types::text::parse_duration_ms;
 use proffer_wire::scheduler::v1::GetCertificatesRequest;
 use tokio::sync::watch;
 use tracing::{debug, warn};
@@ -103,8 +104,7 @@ impl Reader {
             listed => listed?,
         };
         for row in listed {
-            let Some(name) =
-                Name::from_name(&row.name).filter(|name| ![Name::NetworkPool, Name::Defaults].contains(name))
+            let Some(name) = Name::from_name(&row.name).filter(|name| name.name().starts_with("edge-"))
             else {
                 continue;
             };
@@ -115,8 +115,18 @@ impl Reader {
                 Name::EdgeTrustedProxies => {
                     options.trusted_proxies = value.and_then(|it| parse_networks(it).ok())
                 }
+                Name::EdgeProxyProtocol => {
+                    options.proxy_protocol = value.and_then(|it| parse_networks(it).ok()).unwrap_or_default()
+                }
+                Name::EdgeKeepAlive => {
+                    options.keep_alive_ms = value.and_then(|it| parse_duration_ms(it).ok())
+                }
+                Name::EdgeStopDelay => {
+                    options.stop_delay_ms = value.and_then(|it| parse_duration_ms(it).ok())
+                }
+                Name::EdgeHealthPath => options.health_path = value.and_then(|it| name.normalize(it).ok()),
                 Name::EdgeAccessLog => options.access_log = value == Some("true"),
-                Name::NetworkPool | Name::Defaults => {}
+                Name::NetworkPool | Name::Defaults | Name::MetadataRoles | Name::MetadataAddresses => {}
             }
         }
         secrets.extend(self.inputs.options.default_certificate.clone());

@@ -115,6 +115,8 @@ pub enum NoticeKind {
     Lost,
     /// Something waits.
     Waits,
+    /// Something is insecure.
+    Risk,
     /// Something failed.
     Failed,
 }

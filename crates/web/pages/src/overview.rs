@@ -127,6 +127,7 @@ fn call(notice: &Notice) -> Call {
     let (class, icon) = match notice.kind {
         NoticeKind::Lost => (look::WARN, look::LOST),
         NoticeKind::Waits => (look::WARN, look::GLASS),
+        NoticeKind::Risk => (look::WARN, look::WARNING),
         NoticeKind::Failed => (look::BAD, look::CROSS),
     };
     Call {

@@ -4,6 +4,7 @@
 pub mod endpoints;
 pub mod events;
 pub mod explain;
+mod metadata;
 mod networks;
 pub mod roles;
 pub mod rows;

@@ -1,5 +1,6 @@
 //! Cluster-wide settings.
 
+use proffer_types::metadata::Roles;
 use proffer_types::settings::{DEFAULT, Defaults, Name};
 use proffer_wire::admin::v1 as pb;
 use serde::Serialize;
@@ -13,7 +14,7 @@ pub struct ClusterSetting {
     pub value: String,
     /// `set`, `imported` or `built-in`.
     pub source: String,
-    /// Present if a configuration file has another value.
+    /// Present if a configuration file has another value, or the setting needs attention.
     pub warning: Option<String>,
 }
 
@@ -25,11 +26,14 @@ impl From<pb::ClusterSetting> for ClusterSetting {
             (None, None) if given.name == Name::Defaults.name() => {
                 (Defaults::default().name().to_owned(), "built-in", None)
             }
+            (None, None) if given.name == Name::MetadataRoles.name() => {
+                (Roles::HostNetwork.to_string(), "built-in", None)
+            }
             (None, None) => (DEFAULT.to_owned(), "built-in", None),
         };
         let warning = (ignored.filter(|ignored| *ignored != value)).map(|ignored| {
             format!("{ignored} in a master machine's configuration is ignored: remove it there")
         });
-        Self { name: given.name, value, source: source.into(), warning }
+        Self { name: given.name, value, source: source.into(), warning: given.warning.or(warning) }
     }
 }

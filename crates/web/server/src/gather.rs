@@ -154,6 +154,12 @@ fn attention(view: &View, starving: Vec<(view::Framework, Explanation)>) -> Vec<
         });
     }
     notices.extend(device_notices(view));
+    notices.extend(view.registry.metadata_warning().map(|warning| Notice {
+        kind: NoticeKind::Risk,
+        title: "The metadata service is not restricted".into(),
+        text: warning + ".",
+        href: "/ui/agents?view=table".into(),
+    }));
     notices.extend(super::volumes::notices(view));
     let failed = recent_failures(view);
     if failed > 0 {

@@ -254,6 +254,9 @@ fn order(item: pb::MasterItem, at: &Path<'_>, problems: &mut Problems) -> Option
         Some(Item::Volumes(given)) => {
             AgentOrder::Volumes(super::volumes::records(given, &at.field("volumes"), problems)?)
         }
+        Some(Item::Metadata(pb::MetadataPolicy { roles, addresses })) => {
+            AgentOrder::Metadata(proffer_types::metadata::Policy::new(Some(&roles), Some(&addresses)).into())
+        }
         Some(Item::Ping(ping)) => AgentOrder::Ping { n: ping.n },
         Some(Item::OpenData(open)) => {
             let action = data_action(open.action, at.field("action"), problems)?;

@@ -139,6 +139,10 @@ pub fn agent_order(order: &AgentOrder) -> Vec<pb::MasterItem> {
             Item::Message(pb::Message { launch_id: launch.0, data: Bytes::copy_from_slice(data) })
         }
         AgentOrder::Volumes(records) => Item::Volumes(super::volumes::records(records)),
+        AgentOrder::Metadata(policy) => Item::Metadata(pb::MetadataPolicy {
+            roles: policy.roles.to_string(),
+            addresses: proffer_types::metadata::format_addresses(&policy.addresses),
+        }),
         AgentOrder::Ping { n } => Item::Ping(pb::Ping { n: *n }),
         AgentOrder::OpenData { ticket, principal, action, launch, expires_ms } => {
             Item::OpenData(pb::OpenData {

@@ -53,6 +53,7 @@ const SHORT: [(&str, &str, &[&str]); 4] = [
             "linux::a_memory_hog",
             "linux::a_task_that_ignores_sigterm",
             "linux::half_a_cpu",
+            "sockets::",
         ],
     ),
 ];

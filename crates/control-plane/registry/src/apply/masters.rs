@@ -17,8 +17,9 @@ impl Step<'_> {
             return Err(Rejection::Stale);
         }
         if request == level::FOUNDING_REQUEST && self.state.meta.level == level::FIRST && to >= level::V0_6 {
-            let value = Some(Defaults::V0_6.name().into());
-            self.state.set_setting(&SettingOrder { name: Name::Defaults, value, is_import: false });
+            for (name, value) in [(Name::Defaults, Defaults::V0_6.name()), (Name::MetadataRoles, "none")] {
+                self.state.set_setting(&SettingOrder { name, value: Some(value.into()), is_import: false });
+            }
         }
         self.state.meta.level = to;
         self.tell(Change::Masters(MastersChange::Upgraded { level: to }));

@@ -5,12 +5,12 @@
 //! has `nodev`.
 
 use std::collections::BTreeSet;
-use std::io;
-use std::os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use proffer_launcher::DeviceNode;
 
+use super::bpf::*;
 use super::{read, write};
 use crate::Error;
 
@@ -60,108 +60,28 @@ pub(super) fn set_v1(dir: &Path, own: &[DeviceNode]) -> Result<(), Error> {
 #[derive(Debug)]
 pub(super) struct Program(OwnedFd);
 
-const BPF_PROG_LOAD: libc::c_long = 5;
-const BPF_PROG_ATTACH: libc::c_long = 8;
 const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const BPF_CGROUP_DEVICE: u32 = 6;
-/// Programs attached to groups above apply as well.
-const BPF_F_ALLOW_MULTI: u32 = 2;
-
-/// The beginning of `union bpf_attr` for BPF_PROG_LOAD; the kernel takes the rest for zero.
-#[repr(C)]
-struct Load {
-    prog_type: u32,
-    insn_cnt: u32,
-    insns: u64,
-    license: u64,
-    log_level: u32,
-    log_size: u32,
-    log_buf: u64,
-    kern_version: u32,
-    prog_flags: u32,
-    prog_name: [u8; 16],
-}
-
-/// The beginning of `union bpf_attr` for BPF_PROG_ATTACH.
-#[repr(C)]
-struct Attach {
-    target_fd: u32,
-    attach_bpf_fd: u32,
-    attach_type: u32,
-    attach_flags: u32,
-    replace_bpf_fd: u32,
-}
 
 impl Program {
     /// Loads the program into the kernel.
     pub(super) fn load(own: &[DeviceNode]) -> Result<Self, Error> {
-        let program = program(own);
-        let mut name = [0; 16];
-        name[..15].copy_from_slice(b"proffer_devices");
-        let attr = Load {
-            prog_type: BPF_PROG_TYPE_CGROUP_DEVICE,
-            insn_cnt: program.len() as u32,
-            insns: program.as_ptr().addr() as u64,
-            license: c"".as_ptr().addr() as u64,
-            log_level: 0,
-            log_size: 0,
-            log_buf: 0,
-            kern_version: 0,
-            prog_flags: 0,
-            prog_name: name,
-        };
-        let fd = bpf(BPF_PROG_LOAD, &attr)
-            .map_err(|source| Error::System { operation: "load the devices' program (bpf)", source })?;
-        // SAFETY: just opened and owned by nobody else.
-        Ok(Self(unsafe { OwnedFd::from_raw_fd(fd) }))
+        load(*b"proffer_devices\0", BPF_PROG_TYPE_CGROUP_DEVICE, 0, &program(own))
+            .map(Self)
+            .map_err(|source| Error::System { operation: "load the devices' program (bpf)", source })
     }
 
     /// Applies the program to a group and all below it, until the group is removed.
     pub(super) fn attach(&self, dir: &Path) -> Result<(), Error> {
-        let failed =
-            |source| Error::Path { operation: "attach the devices' program to", path: dir.into(), source };
-        let group = std::fs::File::open(dir).map_err(failed)?;
-        let attr = Attach {
-            target_fd: group.as_raw_fd() as u32,
-            attach_bpf_fd: self.0.as_fd().as_raw_fd() as u32,
-            attach_type: BPF_CGROUP_DEVICE,
-            attach_flags: BPF_F_ALLOW_MULTI,
-            replace_bpf_fd: 0,
-        };
-        bpf(BPF_PROG_ATTACH, &attr).map(drop).map_err(failed)
+        std::fs::File::open(dir)
+            .and_then(|group| attach(&group, BPF_CGROUP_DEVICE, &self.0, ALLOW_MULTI))
+            .map_err(|source| Error::Path {
+                operation: "attach the devices' program to",
+                path: dir.into(),
+                source,
+            })
     }
 }
-
-fn bpf<T>(command: libc::c_long, attr: &T) -> io::Result<i32> {
-    // SAFETY: the kernel reads `attr`, whose size it is told, and what it points to, which outlives the call.
-    let result = unsafe { libc::syscall(libc::SYS_bpf, command, std::ptr::from_ref(attr), size_of::<T>()) };
-    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result as i32) }
-}
-
-/// `struct bpf_insn`.
-#[derive(Clone, Copy, Debug)]
-#[repr(C)]
-struct Instruction {
-    code: u8,
-    /// The destination register in the lower 4 bits, the source register in the upper 4.
-    registers: u8,
-    offset: i16,
-    immediate: i32,
-}
-
-const fn instruction(code: u8, dst: u8, src: u8, offset: i16, immediate: i32) -> Instruction {
-    Instruction { code, registers: dst | src << 4, offset, immediate }
-}
-
-const LOAD_WORD: u8 = 0x61;
-const COPY_32: u8 = 0xbc;
-const AND_32: u8 = 0x54;
-const SHIFT_RIGHT_32: u8 = 0x74;
-const JUMP_IF_EQUAL: u8 = 0x15;
-const JUMP_UNLESS_EQUAL: u8 = 0x55;
-const JUMP_IF_ANY_BIT: u8 = 0x45;
-const SET: u8 = 0xb7;
-const EXIT: u8 = 0x95;
 
 /// `access_type` of `struct bpf_cgroup_dev_ctx` has the type of device in its lower 16 bits, and the access in its upper.
 const BLOCK_TYPE: i32 = 1;

@@ -20,7 +20,7 @@ pub(super) struct Open {
 
 impl Open {
     /// Most files of a group that are open at once: what reading and resetting takes, and one of each hierarchy.
-    pub(super) const FILES_MAX: u64 = 12;
+    pub(super) const FILES_MAX: u64 = 13;
 }
 
 /// A group's directory in one hierarchy.

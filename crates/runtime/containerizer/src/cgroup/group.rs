@@ -59,6 +59,7 @@ pub(crate) enum Room {
 pub(super) const LEFT_MAX: u64 = 1 << 20;
 /// How much cache is taken back at once (bytes).
 const RECLAIM_MAX: u64 = 256 << 20;
+const ADOPTION_ROUNDS: usize = 100;
 
 /// What only some ask for.
 #[derive(Clone, Copy, Debug)]
@@ -93,8 +94,8 @@ pub(crate) enum Entry {
     /// v2: the directory, which clone3 enters.
     Directory(Arc<OwnedFd>),
     /// v1: the `tasks` of each hierarchy. Who writes its own number, or 0, waits for nobody; through `cgroup.procs`
-    /// it would wait until no process of the machine is forking.
-    Tasks(Vec<Arc<OwnedFd>>),
+    /// it would wait until no process of the machine is forking. With them, the directory in a v2 tree beside them.
+    Tasks(Vec<Arc<OwnedFd>>, Option<Arc<OwnedFd>>),
 }
 
 /// A group, made or not: a path in each hierarchy.
@@ -135,6 +136,41 @@ impl Group {
     /// Makes the group, without limits.
     pub(super) fn create(&self) -> Result<(), Error> {
         self.paths().iter().try_for_each(|dir| make(dir))
+    }
+
+    /// Its directory in the v2 tree.
+    pub(crate) fn v2_dir(&self) -> Option<PathBuf> {
+        Some(self.layout.v2_root()?.join(&self.path))
+    }
+
+    fn beside(&self) -> Option<PathBuf> {
+        self.v2_dir().filter(|_| !self.is_v2())
+    }
+
+    /// v1: moves processes into the v2 tree that were started without it. Returns whether there were any.
+    pub(crate) fn adopt(&self) -> Result<bool, Error> {
+        let Some(dir) = self.beside().filter(|_| self.exists()) else { return Ok(false) };
+        make(&dir)?;
+        let procs = dir.join("cgroup.procs");
+        let mut moved = BTreeSet::new();
+        // A process may fork before it is moved.
+        for _ in 0..ADOPTION_ROUNDS {
+            let mut outside = &self.processes()? - &moved;
+            for pid in super::read(procs.clone())?.lines().filter_map(|it| it.parse::<i32>().ok()) {
+                outside.remove(&pid);
+            }
+            if outside.is_empty() {
+                break;
+            }
+            for pid in outside {
+                match write(&procs, &pid.to_string()) {
+                    Ok(()) => moved.extend([pid]),
+                    Err(Error::Path { source, .. }) if source.raw_os_error() == Some(libc::ESRCH) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(!moved.is_empty())
     }
 
     /// Sets the limits, before anything runs in it. What it had `before` is not set again.
@@ -219,7 +255,7 @@ impl Group {
         hugetlb::check(huge_page_sizes, extras.hugetlb)?;
         let asks = extras.asks_for_huge_pages();
         // On v1 those that ask for none share a group; see `Tree`.
-        if asks || (v2 && self.layout.root_of("hugetlb").is_some()) {
+        if asks || (self.layout.speaks_v2("hugetlb") && self.layout.root_of("hugetlb").is_some()) {
             let dir = further("hugetlb", "hugetlb")?;
             hugetlb::set(&dir, huge_page_sizes, extras.hugetlb, self.layout.speaks_v2("hugetlb"))?;
         }
@@ -240,19 +276,18 @@ impl Group {
 
     fn open_entry(&self, common: &[Common], plain: bool) -> Result<Entry, Error> {
         if self.layout.is_v2() {
-            let path = self.path("cpu");
-            let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(&path);
-            let dir = dir.map_err(|source| Error::Path { operation: "open cgroup", path, source })?;
-            return Ok(Entry::Directory(Arc::new(dir.into())));
+            return open_dir(self.path("cpu")).map(Entry::Directory);
         }
-        let further = if plain { Vec::new() } else { self.layout.further_roots() };
+        let mut further = if plain { Vec::new() } else { self.layout.further_roots() };
+        further.retain(|root| Some(root.as_path()) != self.layout.v2_root());
         let further = further.iter().map(|root| root.join(&self.path)).filter(|dir| dir.is_dir());
         let own: Vec<PathBuf> = self.paths().into_iter().chain(further).collect();
         let mut tasks = own.iter().map(|dir| open_tasks(dir)).collect::<Result<Vec<_>, _>>()?;
         let others =
             common.iter().filter(|common| !own.iter().any(|own| own.parent() == common.dir.parent()));
         tasks.extend(others.map(|common| common.tasks.clone()));
-        Ok(Entry::Tasks(tasks))
+        let beside = self.beside().map(|dir| make(&dir).and_then(|()| open_dir(dir)));
+        Ok(Entry::Tasks(tasks, beside.transpose()?))
     }
 
     /// How many processes and threads are in it, none if it does not exist. What cannot be read is an error and not
@@ -410,15 +445,18 @@ impl Group {
     }
 }
 
+fn open_dir(path: PathBuf) -> Result<Arc<OwnedFd>, Error> {
+    let dir = OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(&path);
+    dir.map(|dir| Arc::new(dir.into())).map_err(|source| Error::Path {
+        operation: "open cgroup",
+        path,
+        source,
+    })
+}
+
 fn open_tasks(dir: &Path) -> Result<Arc<OwnedFd>, Error> {
     let path = dir.join("tasks");
-    let opened = match OpenOptions::new().write(true).open(&path) {
-        // A v2 tree beside the hierarchies of v1.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            OpenOptions::new().write(true).open(dir.join("cgroup.procs"))
-        }
-        opened => opened,
-    };
+    let opened = OpenOptions::new().write(true).open(&path);
     opened.map(|file| Arc::new(file.into())).map_err(|source| Error::Path {
         operation: "open for writing",
         path,

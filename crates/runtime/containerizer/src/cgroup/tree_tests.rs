@@ -100,13 +100,14 @@ impl TestTree {
             .stderr(Stdio::null())
             .spawn()
             .expect("sh");
-        let files: Vec<Arc<OwnedFd>> = match entry {
-            Entry::Tasks(files) => files,
-            Entry::Directory(dir) => {
-                let path = format!("/proc/self/fd/{}/cgroup.procs", std::os::fd::AsRawFd::as_raw_fd(&dir));
-                vec![Arc::new(fs::OpenOptions::new().write(true).open(path).expect("cgroup.procs").into())]
-            }
+        let (mut files, dir): (Vec<Arc<OwnedFd>>, _) = match entry {
+            Entry::Tasks(files, dir) => (files, dir),
+            Entry::Directory(dir) => (Vec::new(), Some(dir)),
         };
+        if let Some(dir) = dir {
+            let path = format!("/proc/self/fd/{}/cgroup.procs", std::os::fd::AsRawFd::as_raw_fd(&dir));
+            files.push(Arc::new(fs::OpenOptions::new().write(true).open(path).expect("cgroup.procs").into()));
+        }
         for file in files {
             rustix::io::write(&file, child.id().to_string().as_bytes()).expect("moved");
         }

@@ -237,7 +237,10 @@ impl Confinement {
 fn named(entry: Entry) -> Vec<(Descriptor, Arc<OwnedFd>)> {
     match entry {
         Entry::Directory(dir) => vec![(Descriptor::CgroupDir, dir)],
-        Entry::Tasks(files) => files.into_iter().map(|file| (Descriptor::CgroupProcs, file)).collect(),
+        Entry::Tasks(files, dir) => {
+            let files = files.into_iter().map(|file| (Descriptor::CgroupProcs, file));
+            files.chain(dir.map(|dir| (Descriptor::CgroupDir, dir))).collect()
+        }
     }
 }
 

@@ -33,6 +33,7 @@ pub(super) enum Command {
     Notify(Box<dyn FnOnce() + Send>),
     Forget(LaunchId),
     Gc(GcPolicy),
+    SocketRules(crate::SocketRules, Vec<LaunchId>),
     Stop,
 }
 
@@ -207,6 +208,7 @@ impl Engine {
                 Ok(Command::Resize(launch, cpus_milli, memory_bytes)) => {
                     self.hear(Input::Resize { launch, size: Size { cpus_milli, memory_bytes } });
                 }
+                Ok(Command::SocketRules(rules, exempt)) => self.machine.set_socket_rules(rules, exempt),
                 Ok(Command::Notify(done)) => done(),
                 Ok(Command::Forget(launch)) => self.hear(Input::Forget(launch)),
                 Ok(Command::Gc(policy)) => self.machine.collect(policy),

@@ -12,4 +12,5 @@ mod leftovers;
 mod linux;
 mod promises;
 mod silence;
+mod sockets;
 mod supervision;

@@ -328,6 +328,7 @@ impl Inner {
                 (false, true) => Loopback::Followed,
                 (false, false) => Loopback::Refused,
             },
+            metadata_addresses: crate::net::metadata_addresses().iter().map(ToString::to_string).collect(),
             proxies: self.proxies.clone(),
             bytes_max,
             silence: self.options.silence,

@@ -38,6 +38,7 @@ pub(super) struct Fetch {
     pub(super) resumes: bool,
     pub(super) loopback: Loopback,
     pub(super) proxies: Proxies,
+    pub(super) metadata_addresses: Vec<String>,
     pub(super) bytes_max: u64,
     /// How long the server may say nothing.
     pub(super) silence: Duration,

@@ -4,6 +4,9 @@
 //! can: services on its loopback, and the cloud's metadata service with the machine's credentials.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::sync::{PoisonError, RwLock};
+
+use ipnet::IpNet;
 
 /// What a registry may lead to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +25,18 @@ const METADATA: [IpAddr; 4] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
 ];
 
+/// The cluster's setting. It applies to all connections of this process, whichever store or download makes them.
+static CONFIGURED: RwLock<Vec<IpNet>> = RwLock::new(Vec::new());
+
+/// Keeps image pulls and downloads from these networks, besides the built-in ones.
+pub fn set_metadata_addresses(networks: Vec<IpNet>) {
+    *CONFIGURED.write().unwrap_or_else(PoisonError::into_inner) = networks;
+}
+
+pub(crate) fn metadata_addresses() -> Vec<IpNet> {
+    CONFIGURED.read().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
 impl Reach {
     /// Why an address is out of reach, if it is.
     pub(crate) fn forbids(self, address: IpAddr) -> Option<&'static str> {
@@ -32,7 +47,7 @@ impl Reach {
         };
         if link_local {
             Some("a link-local address")
-        } else if METADATA.contains(&address) {
+        } else if METADATA.contains(&address) || metadata_addresses().iter().any(|it| it.contains(&address)) {
             Some("the address of a cloud's metadata service")
         } else if address.is_unspecified() || address.is_multicast() || is_broadcast(address) {
             Some("not a unicast address")

@@ -228,6 +228,13 @@ impl Maker {
         })
     }
 
+    pub(crate) fn rewrite_rules(&self) -> Result<(), Error> {
+        let state = &mut *self.lock();
+        let Some(shared) = state.ready.as_ref().map(|ready| ready.shared) else { return Ok(()) };
+        self.restore(state, &shared)?;
+        if state.overlay.plan.own.is_some() { state.sync_overlay(false) } else { Ok(()) }
+    }
+
     /// Writes everything again if the table was changed, or something is found to be missing.
     fn repair(&self, state: &mut State, is_tampered: bool) -> Result<(), Error> {
         let Some(ready) = &state.ready else { return Ok(()) };

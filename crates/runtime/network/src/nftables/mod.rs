@@ -19,6 +19,7 @@ use libc::{
     NFT_MSG_NEWCHAIN, NFT_MSG_NEWRULE, NFT_MSG_NEWSET, NFT_MSG_NEWSETELEM, NFT_MSG_NEWTABLE,
 };
 
+use crate::link_local::{ALWAYS_OPEN, LINK_LOCAL};
 use crate::netlink::{Attributes, CREATE, Messages, Notification, Socket, attribute, text};
 use crate::options::PREFIX;
 use crate::record::Container;
@@ -66,8 +67,8 @@ pub(crate) struct Table<'a> {
     pub(crate) link: &'a str,
     pub(crate) subnet: Ipv4Net,
     pub(crate) gateway: Ipv4Addr,
-    /// Whether containers reach link-local addresses.
-    pub(crate) link_local: bool,
+    /// The link-local addresses that containers reach.
+    pub(crate) link_local: Vec<Ipv4Net>,
     pub(crate) redirects: &'a [Redirect],
     /// The links on which forwarding was switched on for the containers alone.
     pub(crate) opened: &'a [String],
@@ -160,17 +161,7 @@ impl Table<'_> {
         self.add_rule(batch, "from-containers", |mut rule| {
             rule.address(End::Destination, true, LOOPBACK).verdict(Verdict::Drop);
         });
-        if !self.link_local {
-            for protocol in [libc::IPPROTO_UDP, libc::IPPROTO_TCP] {
-                self.add_rule(batch, "from-containers", |mut rule| {
-                    rule.address(End::Destination, true, LINK_LOCAL).protocol(protocol as u8);
-                    rule.destination_port(DNS).verdict(Verdict::Accept);
-                });
-            }
-            self.add_rule(batch, "from-containers", |mut rule| {
-                rule.address(End::Destination, true, LINK_LOCAL).verdict(Verdict::Drop);
-            });
-        }
+        filter_link_local(batch, self.name, "from-containers", &self.link_local);
 
         let forward = Hook { kind: "filter", number: NF_INET_FORWARD, priority: NF_IP_PRI_FILTER };
         self.add_chain(batch, "forward", &forward, None);
@@ -261,7 +252,23 @@ struct Hook {
 }
 
 const LOOPBACK: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
-const LINK_LOCAL: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(169, 254, 0, 0), 16);
+
+/// Ends a chain with the rules for link-local destinations.
+fn filter_link_local(batch: &mut Messages, table: &str, chain: &str, open: &[Ipv4Net]) {
+    for (protocol, port) in ALWAYS_OPEN {
+        add_rule(batch, table, chain, |mut rule| {
+            rule.address(End::Destination, true, LINK_LOCAL).protocol(protocol);
+            rule.destination_port(port).verdict(Verdict::Accept);
+        });
+    }
+    for (network, verdict) in
+        open.iter().map(|it| (*it, Verdict::Accept)).chain([(LINK_LOCAL, Verdict::Drop)])
+    {
+        add_rule(batch, table, chain, |mut rule| {
+            rule.address(End::Destination, true, network).verdict(verdict)
+        });
+    }
+}
 
 fn add_table(batch: &mut Messages, name: &str) {
     batch.add(message(NFT_MSG_NEWTABLE), CREATE, &HEADER, |table| table.text(NFTA_TABLE_NAME, name));

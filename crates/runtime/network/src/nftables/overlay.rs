@@ -50,7 +50,7 @@ pub(crate) struct Table {
     pub(crate) blocks: Vec<Ipv4Net>,
     pub(crate) isolation: Isolation,
     pub(crate) loopback: Loopback,
-    pub(crate) link_local: bool,
+    pub(crate) link_local: Vec<Ipv4Net>,
     pub(crate) redirects: Vec<Redirect>,
 }
 
@@ -190,17 +190,7 @@ impl Table {
             });
         }
         chain.add(|it| it.address(Destination, true, LOOPBACK).verdict(Drop));
-        if !self.link_local {
-            for protocol in [UDP, TCP] {
-                chain.add(|it| {
-                    it.address(Destination, true, LINK_LOCAL)
-                        .protocol(protocol)
-                        .destination_port(DNS)
-                        .verdict(Accept)
-                });
-            }
-            chain.add(|it| it.address(Destination, true, LINK_LOCAL).verdict(Drop));
-        }
+        filter_link_local(batch, &self.name, "sources", &self.link_local);
         if let Some((_, port, _)) = &self.tunnel {
             // The tunnel's own packets inherit the mark of what they carry. A program needs a capability to set one.
             let mut chain = self.chain(batch, "local-sources", "filter", NF_INET_LOCAL_OUT, NF_IP_PRI_RAW);
@@ -337,6 +327,25 @@ impl Table {
             });
         }
         chain.add(|it| it.address(FirstDestination, true, STABLE_RANGE).verdict(Accept));
+        // Applications trust only proxies in private ranges, so those come from the subnet's first address, which no task
+        // gets. The server's node translates, and other nodes need not know.
+        for network in &self.networks {
+            let Some((subnet, link)) = self.links.iter().find(|(own, _)| *own == network.subnet) else {
+                continue;
+            };
+            chain.add(|it| {
+                it.link(Way::Out, true, link).address(Source, true, LOOPBACK).come_from(subnet.network())
+            });
+            for port in &network.edge_ports {
+                chain.add(|it| {
+                    it.link(Way::Out, true, link)
+                        .address(Source, true, TUNNEL_RANGE)
+                        .protocol(TCP)
+                        .destination_port(*port)
+                        .come_from(subnet.network())
+                });
+            }
+        }
         chain.add(|it| {
             it.listed(Destination, true, NETWORKS).address(Source, true, LOOPBACK).come_from(self.inner)
         });

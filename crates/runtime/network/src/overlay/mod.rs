@@ -304,7 +304,7 @@ impl Overlay {
             loopback: self.held.update(&self.plan.loopback),
             backends: self.plan.stable.backends.clone(),
             blocks: own.blocks.clone(),
-            link_local: self.options.link_local,
+            link_local: self.options.link_local.get(),
             redirects: self.options.redirects.clone(),
         };
         let is_there = nftables::exists(&mut sockets.netfilter, &table.name)

@@ -11,7 +11,7 @@ use super::world::{
     alone, call, call_in_vain, container, machine, node, options, run, serve, tcp, udp, within,
 };
 use crate::Protocol::{Tcp, Udp};
-use crate::{Maker, Options, isolated, sysctl};
+use crate::{Maker, isolated, sysctl};
 
 const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
@@ -127,7 +127,9 @@ fn link_local_addresses_answer_for_names_alone_unless_allowed() {
         }
         for link_local in [false, true] {
             let directory = tempfile::tempdir().unwrap();
-            let maker = Maker::open(Options { link_local, ..options(&directory) }).unwrap();
+            let options = options(&directory);
+            options.link_local.set(link_local.then(|| service.into()).as_slice());
+            let maker = Maker::open(options).unwrap();
             let one = maker.make(1, &[]).unwrap().namespace;
             assert_eq!(call(&one, Udp, service, 53), "cloud 10.9.1.1");
             assert_eq!(call(&one, Tcp, service, 53), "cloud 10.9.1.1");

@@ -34,6 +34,7 @@ pub(in super::super) async fn fetch(
     tell: &mut dyn FnMut(Report),
 ) -> Result<(), Failure> {
     let url = order.url.parse().map_err(|error| system("read a URL", error))?;
+    crate::set_metadata_addresses(order.metadata_addresses.iter().filter_map(|it| it.parse().ok()).collect());
     let connector = connector.through(order.proxies.clone());
     let (tls, host, port) = origin(&url).ok_or_else(|| system("read a URL", "no host"))?;
     let reach = match order.loopback {
