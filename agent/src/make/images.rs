@@ -138,7 +138,7 @@ impl Images {
         let (name, digest) = match store.held(&key) {
             Some(digest) => (name, digest),
             None => {
-                let (pinned, outage) = store.pin_or_cached(&name).await?;
+                let (pinned, outage) = store.pin_for_launch(&name).await?;
                 if let Some(error) = outage.as_ref().map(|error| chain(error)) {
                     tracing::warn!(error, image = %pinned.name, "the registry is unavailable; using the cached image");
                     let _ = news

@@ -56,7 +56,9 @@ async fn a_credential_helper_serves_its_role_and_its_output_stays_private() {
     let host = image.split('/').next().expect("a host");
     let mut cluster = Cluster::prepare(&Options { agents: 1, containerizer: "linux", ..Options::default() });
     let dir = cluster.dir().to_owned();
-    let works = format!(r#"[ "$1 $(cat)" = "get {host}" ] && echo '{{"Username": "a", "Secret": "b"}}'"#);
+    let works = format!(
+        r#"[ "$1 $(cat)" = "get {host}" ] && [ -d "$HOME" ] && echo '{{"Username": "a", "Secret": "b"}}'"#
+    );
     let files =
         [("eng", works.as_str()), ("ops", "echo hunter2; echo hunter2 >&2; exit 3")].map(|(role, script)| {
             let (helper, file) =
@@ -70,6 +72,7 @@ async fn a_credential_helper_serves_its_role_and_its_output_stays_private() {
             format!("{role}={}", file.display())
         });
     cluster.agents[0].flag("--role-image-credentials", &files.join(","));
+    cluster.agents[0].variable("HOME", "");
     cluster.agents[0].variable("PATH", &format!("{}:/usr/bin:/bin:/usr/sbin", dir.display()));
     let cluster = cluster.started().await;
 

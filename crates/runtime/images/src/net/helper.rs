@@ -19,6 +19,8 @@ static RUNNING: Semaphore = Semaphore::const_new(8);
 /// The user name that marks an identity token.
 const TOKEN_USER: &str = "<token>";
 const NOT_FOUND: &[u8] = b"credentials not found in native keychain";
+/// Amazon's helper reports every failure with [`NOT_FOUND`], and has no logout. A wrapper is known by its registry.
+const AMAZON: &str = "ecr";
 
 /// A request to `docker-credential-NAME`. No text in it comes from a task.
 #[derive(Debug, PartialEq, Eq)]
@@ -43,8 +45,11 @@ impl Helper {
             let why = format!("{program}: give a helper's name, such as ecr-login, and not its path");
             return Err(Error::credentials(path, why));
         }
-        let explain =
-            |why: &str| format!("{program} {why}. Test it on the node with `echo {server} | {program} get`");
+        let explain = |why: &str| {
+            format!(
+                "{program} {why}. Test it on the node with `echo {server} | sudo systemd-run -qP --uid=0 {program} get`"
+            )
+        };
         let why = match tokio::time::timeout(TIMEOUT, self.run(&program)).await {
             Err(_) => format!("did not respond within {} s", TIMEOUT.as_secs()),
             Ok(Err(error)) => format!("cannot be run: {error}; install it in the agent's PATH"),
@@ -55,7 +60,7 @@ impl Helper {
             Ok(Ok(Output { status, stdout, stderr })) => {
                 let stderr = String::from_utf8_lossy(&stderr[..stderr.len().min(1_024)]);
                 tracing::warn!(program, %status, ?stderr, "a credential helper failed");
-                if stdout.trim_ascii() == NOT_FOUND {
+                if stdout.trim_ascii() == NOT_FOUND && self.has_logout() {
                     return Err(Error::credentials(path, explain("has no credentials")));
                 }
                 format!("failed ({status})")
@@ -64,10 +69,16 @@ impl Helper {
         Err(Error::Helper { path: path.to_owned(), why: explain(&why) })
     }
 
+    fn has_logout(&self) -> bool {
+        ![&self.name, &self.server].iter().any(|it| it.split(['-', '_', '.']).any(|word| word == AMAZON))
+    }
+
     async fn run(&self, program: &str) -> io::Result<Output> {
         let _permit = RUNNING.acquire().await.expect("it is never closed");
         let mut command = Command::new(program);
         command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        // systemd sets none for a unit without `User=`, and helpers find their keys by it.
+        command.envs(std::env::home_dir().map(|home| ("HOME", home)));
         let mut child = command.kill_on_drop(true).spawn()?;
         // A helper may exit without reading.
         let _ = child.stdin.take().expect("it is piped").write_all(self.server.as_bytes()).await;
@@ -87,6 +98,16 @@ fn parse(output: &[u8]) -> Option<Credentials> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_amazon_reports_an_outage_as_a_logout() {
+        let has_logout =
+            |name: &str, server: &str| Helper { name: name.into(), server: server.into() }.has_logout();
+        assert!(
+            !has_logout("ecr-login", "a.example") && !has_logout("prod", "1.dkr.ecr.eu-west-1.amazonaws.com")
+        );
+        assert!(has_logout("secretservice", "a.example") && has_logout("pass", "a.azurecr.io"));
+    }
 
     #[test]
     fn a_helper_can_return_an_identity_token() {

@@ -5,6 +5,7 @@ mod archives;
 mod disk;
 mod durable;
 mod layer;
+mod pace;
 mod prune;
 mod pull;
 mod resolve;
@@ -164,6 +165,7 @@ struct State {
     /// Layers of images that are being pulled, and for how many pulls.
     pinned: HashMap<Digest, usize>,
     proofs: Proofs,
+    pace: pace::Pace,
     /// Manifests and configurations, by [`Inner::key`].
     recent: VecDeque<(Digest, Fetched)>,
     archives: Archives,

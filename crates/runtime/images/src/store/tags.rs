@@ -1,7 +1,7 @@
 //! What each tag last led to, so that a cached image starts while its registry is down.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::{Inner, Pinned, Store};
 use crate::digest::Digest;
@@ -50,16 +50,42 @@ impl Inner {
 }
 
 impl Store {
+    /// What a tag last led to, if the caller may use that.
+    async fn cached(&self, reference: &Reference) -> Result<Option<Pinned>, Error> {
+        let (store, key) = (self.clone(), reference.to_string());
+        let named = worker::read(move || Ok(store.inner.tags().remove(&key))).await?;
+        let cached = named
+            .and_then(|it| Some(Pinned { image: self.inner.known(it)?, name: reference.with_digest(it) }));
+        Ok(cached.filter(|cached| self.permits(reference, cached.image)))
+    }
+
+    /// Like [`pin_or_cached`](Self::pin_or_cached), but many calls in a row share the registry's response.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn pin_for_launch(&self, reference: &Reference) -> Result<(Pinned, Option<Error>), Error> {
+        if reference.digest().is_some() || reference.path().is_some() {
+            return self.pin_or_cached(reference).await;
+        }
+        let key = format!("{reference} {:?}", self.access);
+        let standing = self.inner.state().pace.standing(&key, Instant::now());
+        if let Some(response) = standing
+            && let Some(cached) = self.cached(reference).await?
+        {
+            return Ok((cached, response.err()));
+        }
+        let pinned = self.pin_or_cached(reference).await;
+        let failure = pinned.as_ref().map_or_else(Some, |(_, outage)| outage.as_ref());
+        self.inner.state().pace.note(key, failure, Instant::now());
+        pinned
+    }
+
     /// Like [`pin`](Self::pin). If the registry or its credential helper is down, returns the cached image that the tag last led to, and the failure.
     ///
     /// # Errors
     /// As for `pin`, unless there is such an image that the caller may use.
     pub async fn pin_or_cached(&self, reference: &Reference) -> Result<(Pinned, Option<Error>), Error> {
-        let (store, key) = (self.clone(), reference.to_string());
-        let named = worker::read(move || Ok(store.inner.tags().remove(&key))).await?;
-        let cached = named
-            .and_then(|it| Some(Pinned { image: self.inner.known(it)?, name: reference.with_digest(it) }));
-        let Some(cached) = cached.filter(|cached| self.permits(reference, cached.image)) else {
+        let Some(cached) = self.cached(reference).await? else {
             return Ok((Box::pin(self.pin(reference)).await?, None));
         };
         let late = |_| Err(Error::Silent { host: "the registry".into(), after: TIMEOUT });

@@ -202,3 +202,21 @@ async fn during_an_outage_a_cached_tag_serves_only_its_own_role() {
         assert_eq!(image, is_served.then(|| small().digest()), "{status}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn launches_leave_a_rate_limiting_registry_alone() {
+    if !is_root("launches_leave_a_rate_limiting_registry_alone") {
+        return;
+    }
+    let all = Registries::start().await;
+    let (store, name) = (all.place.open(), all.private.name("a:1"));
+    let eng = all.role(&store, "eng", "b");
+    pull(&eng, &name).await.unwrap();
+    all.private.behave(Manners { limited: Some((999, "3600")), ..Manners::default() });
+    for (caller, is_served, asks) in
+        [(&eng, true, true), (&eng, true, false), (&store, false, true), (&store, false, true)]
+    {
+        let pinned = caller.pin_for_launch(&reference(&name)).await;
+        assert_eq!((pinned.is_ok(), !all.private.requests().is_empty()), (is_served, asks));
+    }
+}
