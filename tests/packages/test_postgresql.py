@@ -1,4 +1,4 @@
-"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, moves, restore, upgrade, nightly or full."""
+"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, collation, moves, restore, upgrade, nightly or full."""
 
 import json
 import os
@@ -315,6 +315,25 @@ def updates(cluster: Cluster) -> None:
     cluster.uninstall(db.name)
 
 
+def collation(cluster: Cluster) -> None:
+    db = Postgres(cluster)
+    cluster.install(SOURCE, "disk=512")
+    file, index = '"$PGDATA/proffer_collation"', "select pg_relation_filenode('words_pkey')"
+    before, own = db.sql("create table words (word text primary key)", index), db.shell("server-0", f"cat {file}")
+    assert "glibc-2." in own and "ICU-" in own, own
+
+    print("Data that another C library has sorted is not opened until its indexes may be rebuilt.")
+    db.shell("server-0", f"echo glibc-2.27 > {file}")
+    cluster.kill(db.name, "server-0")
+    until("the refusal", lambda: "are from glibc-2.27" in cluster.call("logs", db.name, "--since=1h").stderr)
+    db.set("reindex=true")
+    db.check()
+    assert db.sql(index) != before and db.shell("server-0", f"cat {file}") == own and db.accepts(db.password())
+    db.set("servers=2", "reindex=false")
+    db.check()
+    cluster.uninstall(db.name)
+
+
 def restore(cluster: Cluster) -> None:
     old, new = Postgres(cluster, "old"), Postgres(cluster, "new")
 
@@ -462,7 +481,7 @@ def mounted(*source: str) -> Iterator[str]:
             subprocess.check_call(["umount", "--lazy", point])
 
 
-PARTS = {part.__name__: part for part in (failover, absence, alone, updates, moves, restore, upgrade, nightly, full)}
+PARTS = {part.__name__: part for part in (failover, absence, alone, updates, collation, moves, restore, upgrade, nightly, full)}
 CHOSEN = [PARTS[name] for name in sys.argv[3:] or PARTS]
 if CHOSEN != [full]:
     with mounted("-t", "tmpfs", "-o", "nosuid,size=16m", "proffer-test") as backups:

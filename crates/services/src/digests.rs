@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use proffer_cluster::IMAGE_NOT_FOUND;
 use proffer_deployments::{Desired, TaskId};
 use proffer_marathon::{PathId, Service, Version};
 use proffer_types::text::hex;
 use proffer_types::{Reason, Status, TaskState};
-
-/// How agents of all releases report that a registry has responded, and lacks an image.
-const NOT_FOUND: &str = "the registry has no ";
 
 /// A container of one configuration.
 type Key = (PathId, Version, String);
@@ -42,7 +40,9 @@ impl Digests {
         };
         if status.reason == Reason::ImageFailed {
             // During a release or after its rollback, the tag leads to an image that this configuration must not get.
-            if status.message.contains(NOT_FOUND) && !service.digests.is_restored && is_current(desired, &key)
+            if status.message.contains(IMAGE_NOT_FOUND)
+                && !service.digests.is_restored
+                && is_current(desired, &key)
             {
                 self.deleted.insert(key);
             }

@@ -26,6 +26,9 @@ pub use resources::{Accepts, Pools, Scalars, Usable, add, pool, pools, port_rang
 pub use shortfall::{Miss, Misses, space_for};
 pub use storage::{Holder, NewVolume, Storage, Volume, VolumeState, allot};
 
+/// How agents of all releases report that a registry has responded, and lacks an image.
+pub const IMAGE_NOT_FOUND: &str = "the registry has no ";
+
 /// What the masters report of agents and volumes. None of it is stored. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cluster {

@@ -210,14 +210,15 @@ impl Survey<'_> {
                 _ => {}
             }
         }
-        // The registry may have deleted the image, so the next launch resolves the tag again.
+        // The tag may have moved to an image that reads the data differently, so only a deleted image is given up.
         for (id, _) in self.installation.present().filter(|(id, _)| self.tasks(id).is_empty()) {
             let image = &self.installation.definition(id).1.image;
             let runs_it = |(other, _): (&PodId, &Pod)| {
                 self.task(other).is_some() && self.installation.definition(other).1.image == *image
             };
-            if self.crash(id).is_some_and(|crash| crash.image_failed)
-                && !self.installation.present().any(runs_it)
+            if self.crash(id).is_some_and(|it| {
+                it.image_failed && it.failures.message.contains(proffer_cluster::IMAGE_NOT_FOUND)
+            }) && !self.installation.present().any(runs_it)
             {
                 next.digests.remove(image);
             }

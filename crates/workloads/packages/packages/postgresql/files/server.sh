@@ -13,6 +13,9 @@ PATH=$(dirname "$(command -v postgres)"):$PATH
 terms=$PGDATA/proffer_terms
 # The WAL of commits that a new primary lacked.
 diverged=${PGDATA%/*}/diverged
+# The libraries whose order of text the indexes have. Clones and backups take it along.
+collation=$PGDATA/proffer_collation
+unfinished='an unfinished reindex'
 password=$PGPASSWORD
 unset PGPASSWORD
 
@@ -124,7 +127,7 @@ health)
 esac
 
 shift
-server= job= raised= cloned= needs_clone= reported= stopping= fenced=
+server= job= raised= cloned= needs_clone= reported= stopping= fenced= must_reindex=
 awaited=${standbys#,}
 
 # Sleeps for 0.1 s without starting a process.
@@ -213,7 +216,44 @@ raised_limits() {
     done
 }
 
+# The hook `before_update` has a copy.
+libraries() {
+    cat "$(grep -om1 '/.*/\(libc[.-]\|ld-musl\).*' /proc/$$/maps)" "$(command -v postgres)" | tr '\0' '\n' | LC_ALL=C grep -ai lib |
+        LC_ALL=C sed -nE 's/^GNU C Library .* version ([0-9]+\.[0-9]+).*/glibc-\1/p; s/^musl libc.*/musl/p; s/^libicui18n\.so\./ICU-/p' | paste -sd ' '
+}
+write_collation() { echo "$1" > "$collation.new" && sync "$collation.new" && mv "$collation.new" "$collation" && sync "$PGDATA"; }
+
+# In another order, an index misses rows and admits duplicates. A standby would get indexes in the primary's order, so
+# only a single server rebuilds them.
+check_collation() {
+    local recorded
+    [ -d "$PGDATA" ] || return 0
+    recorded=$(cat "$collation" 2> /dev/null) || { write_collation "$own_libraries"; return 0; }
+    [ "$recorded" != "$own_libraries" ] || return 0
+    [ "$count" = 0 ] && { $REINDEX || [ "$recorded" = "$unfinished" ]; } ||
+        fail "this image sorts text with $own_libraries, but the indexes are from $recorded. Use an image with the previous base, or set servers=1 and then upgrade with --set reindex=true"
+    fenced=yes must_reindex=yes
+}
+
+# Clients are refused meanwhile. After a failure the server keeps running, so that duplicates can be deleted.
+reindex() {
+    log "rebuilding all indexes for $own_libraries"
+    write_collation "$unfinished" || exit
+    repair_roles "user=$role" || repair_roles user=postgres
+    until await env PGOPTIONS="$options" reindexdb --all --username=$role; do
+        is_running "$server" || fail 'the server has exited while it rebuilt its indexes'
+        log 'retrying in 30 s; correct the cause with `proffer exec -it TASK -- psql`'
+        for _ in {1..300}; do tick; done
+    done
+    # REFRESH COLLATION VERSION refuses a change to or from musl. Before PostgreSQL 15 there is no such column.
+    here "update pg_database set datcollversion = pg_database_collation_actual_version(oid) where datname <> 'template0'"
+    limit=1h await here checkpoint && write_collation "$own_libraries" || exit
+    fenced=
+    write_hba && kill -HUP "$server"
+}
+
 start_server() {
+    check_collation
     write_hba
     raised=
     if [ -e "$PGDATA/standby.signal" ]; then
@@ -525,6 +565,7 @@ lead() {
         start_server
         await_primary
     fi
+    [ -z "$must_reindex" ] || reindex
     followed_at=$SECONDS
     while is_running "$server"; do
         [ ! -e "$run/ordered" ] || apply_order
@@ -542,6 +583,8 @@ major=$(cat "$PGDATA/PG_VERSION" 2> /dev/null) && [[ $(postgres --version) != *"
     fail "this image cannot open data of PostgreSQL $major. Install it with --name NEW, then run \`proffer OLD dump | proffer NEW psql\`"
 configure "$@"
 tidy
+own_libraries=$(libraries)
+check_collation
 [ -d "$PGDATA" ] || [ "$POD_DATA" != first ] || initialize
 until is_chosen; do
     if join; then is_chosen || follow; else pause 5; fi

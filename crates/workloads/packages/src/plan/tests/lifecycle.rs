@@ -144,6 +144,22 @@ fn an_update_restarts_only_what_differs_one_at_a_time_and_adjusts_the_reservatio
 }
 
 #[test]
+fn a_pinned_digest_is_dropped_only_if_its_registry_has_deleted_it() {
+    for (message, image) in [
+        ("a.example responded with 429", "broker:1@sha256:d1"),
+        ("the registry denies access to broker", "broker:1@sha256:d1"),
+        ("the registry has no broker", "broker:1"),
+    ] {
+        let mut cluster = Cluster::new(3);
+        cluster.install(LOG, json!({"brokers": 1}));
+        for name in Vec::from_iter(cluster.tasks.keys().cloned()) {
+            cluster.set(&name, crate::plan::TaskState::Ended { message: message.into(), image_failed: true });
+        }
+        assert_eq!(cluster.run().task("broker-0").1.spec.container.image, image);
+    }
+}
+
+#[test]
 fn pods_that_name_a_new_peer_restart_with_the_leader_last() {
     let mut cluster = Cluster::new(3);
     cluster.install(LOG, json!({"controllers": 2})).log.clear();
