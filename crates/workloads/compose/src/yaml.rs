@@ -1,8 +1,11 @@
 //! YAML documents as JSON values, with the scalars that Compose reads and a limit on what anchors expand to.
 
+mod dialect;
+
 use std::collections::BTreeMap;
 
-use granit_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Tag};
 use serde_json::{Map, Value, json};
 
 use crate::field::{quote, scalar};
@@ -15,6 +18,8 @@ pub(crate) const OVERRIDE: &str = "!override";
 const BYTES_MAX: usize = 8 << 20;
 const VALUE_BYTES: usize = size_of::<Value>();
 const DEPTH_MAX: usize = 64;
+/// A file is parsed again after each rewrite, up to this many bytes in total.
+const REPARSED_MAX: usize = 16 << 20;
 
 /// Why a file is not valid.
 pub(crate) struct Error {
@@ -35,8 +40,13 @@ struct Reader<'a> {
     text: &'a str,
     events: Parser<'a, granit_parser::StrInput<'a>>,
     anchors: BTreeMap<usize, Node>,
+    names: BTreeMap<String, usize>,
+    /// The anchors of earlier documents, which Compose keeps.
+    earlier: BTreeMap<String, Node>,
     bytes: usize,
     line: usize,
+    /// The text to try next, after an error that Compose tolerates.
+    rewritten: Option<String>,
     /// The keys below which numbers and booleans stay as they are written.
     text_keys: &'a [&'a str],
     keeps_text: bool,
@@ -44,7 +54,7 @@ struct Reader<'a> {
 
 /// The documents of a file of services or jobs, without the empty ones. A variable such as `VERSION: 1.10` is text.
 pub fn read_yaml(text: &str) -> Result<Vec<Value>, String> {
-    let mut all = read(text, &["env", "environment", "labels"])
+    let mut all = read(text, &["env", "environment", "labels"], false)
         .map_err(|it| format!("line {}: {}; {}", it.line, it.cause, it.remedy))?;
     all.retain(|document| !document.is_null());
     Ok(all)
@@ -52,41 +62,93 @@ pub fn read_yaml(text: &str) -> Result<Vec<Value>, String> {
 
 /// The documents of a file.
 pub(crate) fn documents(text: &str) -> Result<Vec<Value>, Error> {
-    read(text, &[])
+    read(text, &[], true)
 }
 
-fn read(text: &str, text_keys: &[&str]) -> Result<Vec<Value>, Error> {
-    let mut reader = Reader {
-        text,
-        events: Parser::new_from_str(text),
-        anchors: BTreeMap::new(),
-        bytes: 0,
-        line: 1,
-        text_keys,
-        keeps_text: false,
-    };
-    let mut documents = Vec::new();
+fn read(text: &str, text_keys: &[&str], is_compose: bool) -> Result<Vec<Value>, Error> {
+    let (mut text, mut parsed) = (text.to_owned(), 0);
     loop {
-        match reader.next()? {
-            Event::StreamEnd { .. } => return Ok(documents),
-            event if event.is_node() => documents.push(reader.node(event, 0)?.value),
-            _ => {}
+        let (documents, rewritten) = {
+            let mut reader = Reader::new(&text, text_keys, is_compose);
+            (reader.documents(), reader.rewritten)
+        };
+        parsed += text.len();
+        match rewritten.filter(|_| parsed < REPARSED_MAX) {
+            Some(rewritten) => text = rewritten,
+            None => return documents,
         }
     }
 }
 
 impl<'a> Reader<'a> {
+    fn new(text: &'a str, text_keys: &'a [&'a str], is_compose: bool) -> Self {
+        let options = granit_parser::options! {
+            block_scalar_eof_without_line_feed: is_compose,
+            emit_anchor_events: true,
+            emit_unresolved_aliases: true
+        };
+        let (anchors, names, earlier, rewritten) = Default::default();
+        let events = Parser::new_from_str_with_options(text, options);
+        Self {
+            text,
+            events,
+            anchors,
+            names,
+            earlier,
+            bytes: 0,
+            line: 1,
+            rewritten,
+            text_keys,
+            keeps_text: false,
+        }
+    }
+
+    fn documents(&mut self) -> Result<Vec<Value>, Error> {
+        let mut documents = Vec::new();
+        loop {
+            match self.next()? {
+                Event::StreamEnd { .. } => return Ok(documents),
+                Event::DocumentEnd { .. } => {
+                    let names = std::mem::take(&mut self.names).into_iter();
+                    self.earlier
+                        .extend(names.filter_map(|(name, id)| Some((name, self.anchors.remove(&id)?))));
+                }
+                event if event.is_node() => documents.push(self.node(event, 0)?.value),
+                _ => {}
+            }
+        }
+    }
+
     fn fail<T>(&self, cause: impl Into<String>, remedy: &'static str) -> Result<T, Error> {
         Err(Error { line: self.line, cause: cause.into(), remedy })
     }
 
     fn next(&mut self) -> Result<Event<'a>, Error> {
         match self.events.next_event() {
+            Some(Ok((Event::Anchor { anchor_id, name, .. }, _))) => {
+                self.names.insert(name.into_owned(), anchor_id);
+                self.next()
+            }
             Some(Ok((event, span))) => {
                 self.line = span.start.line();
+                if let Event::UnresolvedAlias { name, .. } = &event
+                    && !self.earlier.contains_key(&**name)
+                {
+                    self.rewritten = span
+                        .start
+                        .byte_offset()
+                        .and_then(|at| dialect::rewrite(self.text, &ErrorKind::UnknownAnchor, at));
+                    let cause = format!("the anchor {} is unknown", quote(name));
+                    return self
+                        .fail(cause, "define it above, or put a value that starts with '*' in quotes");
+                }
                 Ok(event)
             }
-            Some(Err(error)) => Err(syntax(self.text, &error)),
+            Some(Err(error)) => {
+                self.rewritten =
+                    error.marker().byte_offset().and_then(|at| dialect::rewrite(self.text, error.kind(), at));
+                Err(syntax(self.text, &error))
+            }
             None => self.fail("the file ends too early", "check that it is complete"),
         }
     }
@@ -112,7 +174,14 @@ impl<'a> Reader<'a> {
         self.within_depth(level)?;
         let (anchor, before) = (event.anchor_id(), self.bytes);
         let tag = event.tag().cloned();
+        let written = tag.as_ref().filter(|tag| !tag.is_yaml_core_schema()).map(Tag::original);
         let (value, depth) = match event {
+            Event::UnresolvedAlias { name, .. } => {
+                let Node { bytes, depth, .. } = self.earlier[&*name];
+                self.within_depth(level + depth)?;
+                self.charge(bytes)?;
+                return Ok(self.earlier[&*name].clone());
+            }
             Event::Alias { anchor_id, .. } => {
                 let Some(&Node { bytes, depth, .. }) = self.anchors.get(&anchor_id) else {
                     return self.fail("an alias is inside its own anchor", "remove the alias");
@@ -125,16 +194,21 @@ impl<'a> Reader<'a> {
                 self.charge(value.len())?;
                 let is_text = !matches!(style, ScalarStyle::Plain { .. })
                     || tag.as_ref().and_then(Tag::core_suffix) == Some("str")
+                    || matches!(written.as_deref(), Some("!" | "!!binary"))
                     || (self.keeps_text && !plain(&value).is_null());
-                (if is_text { value.into() } else { plain(&value) }, 0)
+                (if is_text { value.into() } else { plain(value.trim_end_matches(dialect::OLD_BREAKS)) }, 0)
             }
             Event::SequenceStart { .. } => self.sequence(level + 1)?,
             Event::MappingStart { .. } => self.mapping(level + 1)?,
             _ => return self.fail("a value is missing", "check the indentation"),
         };
         self.charge(VALUE_BYTES)?;
-        let value = match tag.filter(|tag| !tag.is_yaml_core_schema()).map(|tag| tag.original()).as_deref() {
-            None => value,
+        let value = match written.as_deref() {
+            None | Some("!" | "!!timestamp" | "!!merge" | "!!set" | "!!omap") => value,
+            Some("!!binary") => match binary(&value) {
+                Some(text) => text.into(),
+                None => return self.fail("a !!binary value is not UTF-8 text in base64", "put it in a file"),
+            },
             Some(tag @ (RESET | OVERRIDE)) => json!({tag: value}),
             Some(tag) => {
                 let cause = format!("the tag {} is unknown", quote(tag));
@@ -201,6 +275,11 @@ impl<'a> Reader<'a> {
         }
         Ok((entries.into(), depth + 1))
     }
+}
+
+fn binary(value: &Value) -> Option<String> {
+    String::from_utf8(BASE64_STANDARD.decode(String::from_iter(value.as_str()?.split_whitespace())).ok()?)
+        .ok()
 }
 
 /// A scalar without quotes. As in Compose, `no` and `22:22` are text, and `010` is octal.

@@ -40,6 +40,29 @@ fn a_broken_file_is_refused_with_its_line_and_the_likely_cause() {
 }
 
 #[test]
+fn what_only_the_parser_of_compose_accepts_means_the_same() {
+    let read = |text: &str| Some(crate::yaml::documents(text).ok()?.pop()?["a"].take());
+    for (text, expected) in [
+        ("a: [é, -O, -,'[-]', {b: -},-]", json!(["é", "-O", "-", "[-]", {"b": "-"}, "-"])),
+        ("a: [#c\n \"b\"#c\n ,d#e]#c", json!(["b", "d#e"])),
+        (r#"a: ["it\'s \\' \" \'", b\'c]"#, json!([r#"it's \' " '"#, r"b\'c"])),
+        ("b: 1\na: [\r\n\t\"b\",\r\n\t\tc,\r\n\t]", json!(["b", "c"])),
+        ("a: |#c\n  \"b\"#c", json!("\"b\"#c")),
+        ("a:\n>\n  b\n", json!("b\n")),
+        ("b: &k c\na:\n  *k: d", json!({"c": "d"})),
+        ("b: &k [c]\n%YAML 1.1\n---\na: [&j d, *k, *j]", json!(["d", ["c"], "d"])),
+        ("a: [! 2, !!binary YQ==]\u{2028}", json!(["2", "a"])),
+    ] {
+        assert_eq!(read(text), Some(expected), "{text}");
+    }
+    for text in [r#"a: "\' \$""#, "a: [- b]", "a: []\nb:\n\tc: d", "*k: a", "a: b\n|\n c", "a: !!binary '*'"]
+    {
+        assert_eq!(read(text), None, "{text}");
+    }
+    assert_eq!(read(&format!("a: [{}]", "-,".repeat(100_000))), None, "the work is limited");
+}
+
+#[test]
 fn anchors_that_expand_to_gigabytes_are_refused() {
     let level = |n: usize| format!("x-{n}: &a{n} [{}]\n", format!("*a{}, ", n - 1).repeat(9));
     let laughs = format!("x-0: &a0 lol\n{}", String::from_iter((1..=12).map(level)));
