@@ -92,7 +92,7 @@ async fn lines_have_times_and_reach_a_collector() {
         .replace("514", &server.local_addr().unwrap().port().to_string());
     desk.write(
         "rsyslog.conf",
-        &format!("global(workDirectory=\"{}\")\n{example}", desk.dir.path().display()),
+        &example.replace("/var/lib/proffer-rsyslog", &desk.dir.path().to_string_lossy()),
     );
     let _collector = desk.shell("exec rsyslogd -n -i NONE -f $PWD/rsyslog.conf").spawn().unwrap();
 
