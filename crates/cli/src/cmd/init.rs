@@ -277,13 +277,16 @@ async fn secure(master: &Master) -> Result<(), Failure> {
 
 /// Waits until the master has keys and answers to them.
 async fn ready(master: &Master, service: &mut Service) -> Result<AdminClient, Failure> {
+    let began = std::time::Instant::now();
     loop {
+        // A slow machine needs longer for every handshake.
+        let timeout = LOOK_TIMEOUT.max(began.elapsed() / 2);
         let why = match Keyring::open(&master.keys_dir).map_err(root::unusable)? {
             None => format!("there are no keys in {} yet", master.keys_dir.display()),
             Some(keyring) => {
                 let credentials = root::credentials(&keyring)?;
                 let admin = AdminClient::new(&[master.local.to_string()]).with_credentials(credentials);
-                match access::get(&admin.clone().with_deadline(LOOK_TIMEOUT)).await {
+                match access::get(&admin.clone().with_deadline(timeout)).await {
                     Ok(access) if !access.authorities.is_empty() => return Ok(admin),
                     Ok(_) => "the cluster has no CA yet".into(),
                     Err(error) => error.to_string(),
