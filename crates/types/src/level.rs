@@ -93,7 +93,7 @@ impl Command {
             | Self::SetRoles { .. }
             | Self::ReportVolumes { .. } => V0_3,
             Self::ChangeNetwork { .. } => V0_4,
-            Self::SetSetting { order, .. } if order.name == Name::Defaults => V0_6,
+            Self::SetSetting { order, .. } if order.name >= Name::Defaults => V0_6,
             Self::NoteContact { .. } | Self::ResumeAgents(_) | Self::SetSetting { .. } => V0_5,
             // Proposed only when every master has said that it knows the new level.
             Self::Upgrade { .. }

@@ -105,7 +105,9 @@ async fn services_pods_jobs_and_packages_find_each_other_by_name() {
 
 #[tokio::test]
 async fn the_edge_proxy_reaches_a_network_that_allows_the_nodes() {
+    // It serves only a proxy in a private range.
     const SERVER: &str = "import http.server as s; s.socket.getfqdn = str; \
+                          s.HTTPServer.verify_request = lambda _, __, peer: peer[0].startswith('10.'); \
                           s.HTTPServer(('', 8080), s.SimpleHTTPRequestHandler).serve_forever()";
     if !std::path::Path::new("/usr/sbin/haproxy").exists() {
         return println!("SKIPPED: the edge proxy: needs haproxy");
@@ -125,13 +127,24 @@ async fn the_edge_proxy_reaches_a_network_that_allows_the_nodes() {
     });
     services.api.ok("POST", "/v2/apps", app).await;
     let edge = SocketAddr::new(Host::node(&services.cluster, 0).address, 80);
-    let get = || {
+    let get = |host: &str, path: &str, status: &[u8]| {
         let (mut stream, mut head) = (TcpStream::connect_timeout(&edge, SILENCE).ok()?, [0; 12]);
         stream.set_read_timeout(Some(10 * SILENCE)).ok()?;
-        stream.write_all(b"GET / HTTP/1.1\r\nhost: www.example.com\r\n\r\n").ok()?;
-        stream.read_exact(&mut head).ok().filter(|()| head.ends_with(b"200"))
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {host}\r\n\r\n").as_bytes()).ok()?;
+        stream.read_exact(&mut head).ok().filter(|()| head.ends_with(status))
     };
-    until("a response through the proxy", LIMIT, async || get()).await;
+    until("a response through the proxy", LIMIT, async || get("www.example.com", "/", b"200")).await;
+
+    // A proxy that is being stopped fails its health path, and still follows deployments.
+    good(cli(&services.cluster, "cluster set edge-stop-delay 2m").await);
+    until("a healthy proxy", LIMIT, async || get("node", "/_proffer/health", b"200")).await;
+    good(cli(&services.cluster, "agent drain n0").await);
+    until("a stopping proxy", LIMIT, async || get("node", "/_proffer/health", b"503")).await;
+    let labels = json!({"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "new.example.com"});
+    services.api.ok("PUT", "/v2/apps/web?force=true", json!({"labels": labels})).await;
+    until("the new route", LIMIT, async || get("new.example.com", "/", b"200")).await;
+    good(cli(&services.cluster, "cluster set edge-stop-delay 0s").await);
+    until("the proxy's end", LIMIT, async || TcpStream::connect(edge).err()).await;
     ran_on();
 }
 

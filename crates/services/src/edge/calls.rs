@@ -24,7 +24,8 @@ const CLAIMS_MAX: usize = 20_000;
 pub(crate) enum Call {
     /// Launch the router of an agent, whose host name is given.
     Launch(AgentId, String, TaskId, Accept<()>),
-    Kill(TaskId),
+    /// Stop a router, with less than its own grace period if one is given.
+    Kill(TaskId, Option<std::time::Duration>),
     /// Stop the executor of an agent that has no router.
     ShutDown {
         agent: AgentId,
@@ -67,7 +68,7 @@ pub(crate) async fn perform(term: Term, mut stored: Claims, mut calls: mpsc::Unb
                 }
             }
             // It is refused only if the task has ended already.
-            Call::Kill(task) => drop(handle.kill(&task, None).await),
+            Call::Kill(task, grace) => drop(handle.kill(&task, grace).await),
             // It is refused if there is no such executor.
             Call::ShutDown { agent } => {
                 drop(handle.shutdown_executor(agent, &launch::executor_id()).await);

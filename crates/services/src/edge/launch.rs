@@ -26,8 +26,7 @@ const CERTIFICATE_FILE: &str = "edge.pem";
 /// What the executor and its task hold: CPUs in thousandths, and bytes of memory. HAProxy may use more if the node has it to spare.
 const EXECUTOR_HOLDS: (u64, u64) = (EDGE_RESERVATION.0 - TASK_HOLDS.0, EDGE_RESERVATION.1 - TASK_HOLDS.1);
 const TASK_HOLDS: (u64, u64) = (10, 8 << 20);
-/// How long open connections have to end when a router is killed.
-const GRACE_MS: u64 = 12_000;
+const GRACE_MS: u64 = crate::router::GRACE.as_secs() * 1_000;
 /// Runs the daemon's own binary if the node has it at the same path, and otherwise the one in `PATH`.
 const FIND_PROGRAM: &str = r#"[ -x "$0" ] && exec "$0" edge; exec proffer-services edge"#;
 

@@ -364,14 +364,16 @@ impl Edge {
         let mut wake = self.launch_routers(actual, plan, offers, now);
         let (mut messages, vacated) = (None, self.vacated(actual));
         for (agent, router) in &mut self.routers {
-            // A kill can be lost, and the router gets no more tables after it.
+            // A kill can be lost.
             let must_kill = match router.killed_ms {
                 None => vacated.contains(agent) || (self.table.routes.is_empty() && self.waits.is_empty()),
                 Some(at) => router.state == TaskState::Running && now >= at + CONFIRM_MS,
             };
             if must_kill {
                 router.killed_ms = Some(now);
-                self.calls.push(Call::Kill(router.task.clone()));
+                // Without routes, a load balancer has no traffic to move first.
+                let grace = self.table.routes.is_empty().then_some(crate::router::CLOSING);
+                self.calls.push(Call::Kill(router.task.clone(), grace));
             }
             let is_behind = router.confirmed() < self.table.generation;
             if let Some(Ok(address)) =
@@ -394,7 +396,8 @@ impl Edge {
                 wake.push(router.sent.1 + RESEND_MS);
                 continue;
             }
-            if router.state != TaskState::Running || router.killed_ms.is_some() || !is_behind {
+            // A router keeps serving during its stop delay.
+            if !matches!(router.state, TaskState::Running | TaskState::Killing) || !is_behind {
                 continue;
             }
             // One table is under way at a time, so a burst of changes is sent as its result.

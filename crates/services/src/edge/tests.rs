@@ -272,7 +272,7 @@ fn a_router_leaves_a_draining_agent_once_another_one_serves() {
     bench.actual.set_agent(Agent { id: AgentId(8), draining: true, ..Agent::default() });
     for expected in [false, true] {
         bench.turn(1);
-        assert_eq!(bench.calls.iter().any(|call| matches!(call, Call::Kill(_))), expected);
+        assert_eq!(bench.calls.iter().any(|call| matches!(call, Call::Kill(..))), expected);
         bench.confirm(false);
     }
 }

@@ -11,6 +11,7 @@ use axum::http::{Request, StatusCode};
 use proffer_types::limits::EXECUTOR_MESSAGE_BYTES_MAX;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpStream, UnixListener};
 
 /// The router's socket, in its directory.
@@ -65,17 +66,23 @@ impl Channel {
 
     /// Sends a message to the router at `address`, and returns its response.
     pub(crate) async fn exchange(&self, address: std::net::IpAddr, message: Vec<u8>) -> io::Result<Vec<u8>> {
-        let sealed = Bytes::from(self.seal(&[], message));
+        let (address, sealed) = (SocketAddr::new(address, self.port), Bytes::from(self.seal(&[], message)));
+        if let Ok(response) = self.post(TcpStream::connect(address).await?, &sealed).await {
+            return Ok(response);
+        }
+        // This machine may be in the range of `edge-proxy-protocol`, as that router last knew it.
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(b"PROXY UNKNOWN\r\n").await?;
+        self.post(stream, &sealed).await
+    }
+
+    async fn post(&self, stream: TcpStream, sealed: &Bytes) -> io::Result<Vec<u8>> {
         let request =
             Request::post("/").header("host", &self.host).body(sealed.clone()).map_err(io::Error::other)?;
-        let response = proffer_support::http::send(
-            TcpStream::connect(SocketAddr::new(address, self.port)).await?,
-            request,
-        )
-        .await?;
+        let response = proffer_support::http::send(stream, request).await?;
         let body =
             axum::body::to_bytes(Body::new(response.into_body()), 2 * EXECUTOR_MESSAGE_BYTES_MAX).await;
-        self.open(&sealed, &body.map_err(io::Error::other)?).ok_or_else(|| io::ErrorKind::InvalidData.into())
+        self.open(sealed, &body.map_err(io::Error::other)?).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
     pub(super) async fn serve(

@@ -1,18 +1,16 @@
-//! HAProxy's configuration file, for version 2.6 and later.
+//! HAProxy's configuration file, for version 2.4 and later.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::os::fd::RawFd;
 use std::path::Path;
 
 use crate::router::labels::{Balance, Mode};
-use crate::router::{Channel, Route, Settings, channel};
+use crate::router::slots::Slots;
+use crate::router::{Channel, Options, Route, Settings, channel};
 
 /// A failed connection is retried on another server, so this check only spares later requests the wait.
 const SERVER_OPTIONS: &str = "check inter 2s fastinter 250ms downinter 250ms rise 1 fall 3";
 
-/// A replaced process cannot be told of new servers. It closes a keep-alive connection with its next response or after
-/// 8 s, which is within the 10 s for which a withdrawn instance keeps running.
 const DEFAULTS: &str = "\
 defaults
   timeout connect 2s
@@ -22,13 +20,14 @@ defaults
   retries 3
   option redispatch 1
 ";
-const HTTP_FRONTEND: &str = "  mode http
-  timeout http-request 8s
-  timeout http-keep-alive 8s
-  option idle-close-on-response
-  option forwardfor
-  http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)
-";
+/// Keeps a replaced process from closing a connection just as a request is sent. The first releases of 2.4 lack it.
+pub(super) const IDLE_CLOSE: &str = "idle-close-on-response";
+/// An empty file of patterns in the router's directory. A process is given the pattern 1 once it is replaced.
+pub(super) const REPLACED: &str = "replaced.acl";
+/// Longer than most load balancers keep an idle connection, and than the 600 s of Google's if balancers are named.
+const KEEP_ALIVE_MS: u64 = 75_000;
+const BALANCED_KEEP_ALIVE_MS: u64 = 620_000;
+const HEALTH_PATH: &str = "/_proffer/health";
 
 /// Without the query, which often has tokens. HAProxy escapes what the client has sent.
 const HTTP_LOG: &str = "  log stdout len 4096 format raw local0
@@ -46,11 +45,77 @@ pub(super) const CERTIFICATE_LIST: &str = "certificates.list";
 pub(crate) struct Frame<'a> {
     pub(crate) settings: &'a Settings,
     /// The listening sockets, by port.
-    pub(crate) sockets: BTreeMap<u16, RawFd>,
+    pub(crate) sockets: BTreeMap<u16, String>,
     /// The router's directory.
     pub(crate) dir: &'a Path,
     pub(crate) channel: &'a Channel,
-    pub(crate) access_log: bool,
+    pub(crate) options: &'a Options,
+    /// The health path fails.
+    pub(crate) is_leaving: bool,
+}
+
+/// The servers that a configuration has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Servers {
+    /// The text then changes only if HAProxy must be replaced.
+    Omitted,
+    Listed,
+    /// See [`Slots`].
+    WithSpares,
+}
+
+impl Frame<'_> {
+    /// Must be in each frontend that clients connect to.
+    fn proxy_protocol(&self) -> String {
+        let rule = |(address, bits): &(_, u8)| {
+            format!("  tcp-request connection expect-proxy layer4 if {{ src {address}/{bits} }}\n")
+        };
+        self.options.proxy_protocol.iter().map(rule).collect()
+    }
+
+    /// The start of an HTTP frontend.
+    ///
+    /// A replaced process cannot be told of new servers, and its idle connections can outlive the old ones. So it passes
+    /// their last request, unchanged, to this frontend of the newest process. If that is gone, it closes the connection
+    /// without a response, as after an idle timeout.
+    fn http_frontend(&self, name: &str, bind: &str) -> String {
+        let has_balancers = self.settings.trusted_proxies.as_ref().is_some_and(|all| !all.is_empty());
+        let keep_alive = self.options.keep_alive_ms.unwrap_or(if has_balancers {
+            BALANCED_KEEP_ALIVE_MS
+        } else {
+            KEEP_ALIVE_MS
+        });
+        // HAProxy applies it to idle connections too.
+        let client = keep_alive.max(60_000);
+        let (dir, log) = (self.dir.display(), if self.options.access_log { HTTP_LOG } else { "" });
+        let headers = forwarded_headers(self.settings, if name == "https" { name } else { "http" });
+        format!(
+            "\
+backend newest_{name}
+  mode http
+  retries 0
+  timeout server 24h
+  timeout tunnel 24h
+  option http-server-close
+  errorfile 503 /dev/null
+  http-request set-log-level silent
+  server newest 'unix@{dir}/newest-{name}.sock' send-proxy-v2
+frontend {name}
+  bind {bind}
+  bind 'unix@{dir}/newest-{name}.sock' mode 600 accept-proxy
+{}  mode http
+  timeout client {client}
+  timeout http-request 8s
+  timeout http-keep-alive {keep_alive}
+  option {IDLE_CLOSE}
+{log}  http-request set-var(txn.replaced) bool(1) if {{ int(1) -m int -f '{dir}/{REPLACED}' }}
+  http-request allow if {{ var(txn.replaced) -m found }}
+  http-request set-var(txn.host) req.hdr(host),field(1,:),lower,rtrim(.)
+{headers}  use_backend newest_{name} if {{ var(txn.replaced) -m found }}
+",
+            self.proxy_protocol()
+        )
+    }
 }
 
 /// The section `global`, which differs for each process.
@@ -65,22 +130,20 @@ pub(crate) fn global(admin_socket: &Path, open_files: u64) -> String {
     )
 }
 
-/// The frontends and backends. Without `servers`, the text changes only if HAProxy must be replaced.
-pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> String {
+/// The frontends and backends.
+pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: Servers) -> String {
     let mut routes: Vec<&Route> = routes.iter().collect();
     routes.sort_by_key(|route| route.name.as_str());
     let Settings { http_port, https_port, .. } = *frame.settings;
     let mut out = DEFAULTS.to_owned();
-    let (http_log, tcp_log) = if frame.access_log { (HTTP_LOG, TCP_LOG) } else { ("", "") };
-    let tcp = format!("  mode tcp\n{tcp_log}");
-    let http = HTTP_FRONTEND.to_owned() + http_log + &forwarded_headers(frame.settings);
+    let tcp_log = if frame.options.access_log { TCP_LOG } else { "" };
+    let tcp = format!("  mode tcp\n{tcp_log}{}", frame.proxy_protocol());
     let tls = format!(" ssl crt-list '{}' alpn h2,http/1.1", frame.dir.join(CERTIFICATE_LIST).display());
     for (name, port, options) in [("http", http_port, ""), ("https", https_port, tls.as_str())] {
-        if let Some(fd) = frame.sockets.get(&port) {
+        if let Some(mut bind) = frame.sockets.get(&port).cloned() {
             // Above 1023, any service could have the number without a grant.
             let fallback =
                 routes.iter().find(|route| matches!(port, 80 | 443) && route.ports.contains(&port));
-            let mut bind = format!("fd@{fd}");
             if port == https_port && (fallback.is_some() || routes.iter().any(|it| !it.tls_hosts.is_empty()))
             {
                 let inner = format!("'unix@{}'", frame.dir.join("https.sock").display());
@@ -90,12 +153,13 @@ pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> Str
                 );
                 bind = inner + " accept-proxy";
             }
-            out += &format!("frontend {name}\n  bind {bind}{options}\n{http}");
+            out += &frame.http_frontend(name, &(bind + options));
             out += &format!("  use_backend channel if {{ var(txn.host) -m str {} }}\n", frame.channel.host);
             virtual_hosts(
                 &mut out,
                 &routes,
                 fallback.copied().filter(|it| port == http_port && it.mode() == Mode::Http),
+                frame.options.health_path.as_deref(),
             );
         }
     }
@@ -105,22 +169,35 @@ pub(crate) fn proxies(frame: &Frame<'_>, routes: &[Route], servers: bool) -> Str
     );
     out += "backend none\n  mode http\n  http-request return status 503 content-type text/plain \
             string \"No service has this host name and path.\\n\"\n";
+    let (status, text) = if frame.is_leaving { (503, "stopping") } else { (200, "ok") };
+    out += &format!(
+        "backend health\n  mode http\n  http-request set-log-level silent\n  \
+         http-request return status {status} content-type text/plain string \"{text}\\n\"\n"
+    );
     for route in routes {
         let own = route.ports.iter().filter(|port| ![http_port, https_port].contains(port));
-        for (port, fd) in own.filter_map(|port| Some((port, frame.sockets.get(port)?))) {
-            let mode = if route.mode() == Mode::Http { &http } else { &tcp };
-            out += &format!("frontend port_{port}\n  bind fd@{fd}\n{mode}  default_backend {}\n", route.name);
+        for (port, bind) in own.filter_map(|port| Some((port, frame.sockets.get(port)?))) {
+            out += &if route.mode() == Mode::Http {
+                frame.http_frontend(&format!("port_{port}"), bind)
+            } else {
+                format!("frontend port_{port}\n  bind {bind}\n{tcp}")
+            };
+            out += &format!("  default_backend {}\n", route.name);
         }
         backend(&mut out, route, https_port);
-        for (id, address) in route.servers.iter().filter(|_| servers) {
+        for (id, address) in route.servers.iter().filter(|_| servers != Servers::Omitted) {
             out += &format!("  server {id} {}\n", server(*address));
+        }
+        for (name, port) in Slots::spare(route).zip(1..=u16::MAX).filter(|_| servers == Servers::WithSpares) {
+            // Equal addresses would give equal cookies.
+            out += &format!("  server {name} {} disabled\n", server(([127, 0, 0, 1], port).into()));
         }
     }
     out
 }
 
 /// Removes the headers that the client is not trusted to set, and adds those that are then missing.
-fn forwarded_headers(settings: &Settings) -> String {
+fn forwarded_headers(settings: &Settings, scheme: &str) -> String {
     let mut out = String::new();
     match &settings.trusted_proxies {
         None => {
@@ -136,11 +213,10 @@ fn forwarded_headers(settings: &Settings) -> String {
             }
         }
     }
-    for (name, value) in [("X-Forwarded-Proto", "ssl_fc,iif(https,http)"), ("X-Forwarded-Port", "dst_port")] {
-        out +=
-            &format!("  http-request set-header {name} %[{value}] unless {{ req.hdr({name}) -m found }}\n");
+    for (name, value) in [("X-Forwarded-Proto", scheme), ("X-Forwarded-Port", "%[dst_port]")] {
+        out += &format!("  http-request set-header {name} {value} unless {{ req.hdr({name}) -m found }}\n");
     }
-    out
+    out + "  http-request add-header X-Forwarded-For %[src]\n"
 }
 
 /// A server's address and options. HAProxy takes the last colon of an IPv6 address as the port's.
@@ -175,7 +251,7 @@ fn passthrough(routes: &[&Route], fallback: Option<&Route>, inner: &str) -> Stri
 }
 
 /// `fallback` gets the requests for host names that no service holds.
-fn virtual_hosts(out: &mut String, routes: &[&Route], fallback: Option<&Route>) {
+fn virtual_hosts(out: &mut String, routes: &[&Route], fallback: Option<&Route>, health_path: Option<&str>) {
     let mut rules: Vec<(&str, &str, &str)> = Vec::new();
     for route in routes {
         rules.extend(
@@ -191,6 +267,10 @@ fn virtual_hosts(out: &mut String, routes: &[&Route], fallback: Option<&Route>) 
     for (host, path, name) in rules {
         let path = if path.is_empty() { String::new() } else { format!(" {{ path_beg {path} }}") };
         *out += &format!("  use_backend {name} if {}{path}\n", is_host("var(txn.host)", host));
+    }
+    // After all routes, so that it shadows none. Only the operator's own choice takes a path from the fallback.
+    if let Some(path) = health_path.or_else(|| fallback.is_none().then_some(HEALTH_PATH)) {
+        *out += &format!("  use_backend health if {{ path {path} }}\n");
     }
     for host in fallback.iter().flat_map(|route| &route.held_hosts) {
         *out += &format!("  use_backend none if {}\n", is_host("var(txn.host)", host));

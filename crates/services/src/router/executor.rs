@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use proffer_client::executor::{self, Ended, Executor, ExecutorTask, Handle, Status};
+use proffer_types::settings::EDGE_STOP_DELAY_MAX_MS;
 use proffer_types::{LaunchId, TaskState};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -15,13 +17,29 @@ use crate::router::{Report, Settings, Table};
 
 /// An unchanged report is repeated this often, in case it was lost or the daemon is new.
 const REPEAT: Duration = Duration::from_secs(2);
+/// The end of the grace period, in which the listeners are closed and open connections finish.
+pub(crate) const CLOSING: Duration = Duration::from_secs(12);
+/// The stop delay can be raised while a router runs, and its grace period cannot.
+pub(crate) const GRACE: Duration = CLOSING.saturating_add(Duration::from_millis(EDGE_STOP_DELAY_MAX_MS));
 
 /// Runs a router until its task is killed.
 ///
 /// # Errors
 /// This process was not started as an executor, or the agent ends it.
 pub async fn run() -> Result<(), Ended> {
-    executor::run(Edge::default()).await
+    let edge = Edge::default();
+    let stop = edge.stop.clone();
+    // An agent that has just started, as for a shutdown, sends a signal instead of an event.
+    let terminated = async {
+        signal(SignalKind::terminate()).ok()?.recv().await;
+        stop_within(&stop, GRACE);
+        stop.closed().await;
+        Some(())
+    };
+    tokio::select! {
+        ended = executor::run(edge) => ended,
+        Some(()) = terminated => Ok(()),
+    }
 }
 
 /// Takes the daemon's messages from the agent and from the channel.
@@ -42,9 +60,14 @@ impl Inbox {
 #[derive(Default)]
 struct Edge {
     inbox: Arc<Inbox>,
-    /// The grace period, once the task is to end.
-    stop: watch::Sender<Option<Duration>>,
+    /// The end of the grace period, once the task is to end.
+    stop: watch::Sender<Option<Instant>>,
     launch: Option<LaunchId>,
+}
+
+fn stop_within(stop: &watch::Sender<Option<Instant>>, grace: Duration) {
+    let end = Instant::now() + grace;
+    stop.send_modify(|known| *known = Some(known.unwrap_or(end).min(end)));
 }
 
 impl Executor for Edge {
@@ -72,7 +95,7 @@ impl Executor for Edge {
 
     fn on_kill(&mut self, _: &Handle, launch: LaunchId, grace: Duration) {
         if self.launch == Some(launch) {
-            self.stop.send_replace(Some(grace));
+            stop_within(&self.stop, grace);
         }
     }
 
@@ -81,7 +104,7 @@ impl Executor for Edge {
     }
 
     fn on_shutdown(&mut self, handle: &Handle, grace: Duration) {
-        self.stop.send_replace(Some(grace));
+        stop_within(&self.stop, grace);
         if self.launch.is_none() {
             handle.stop();
         }
@@ -93,11 +116,11 @@ async fn serve(
     launch: LaunchId,
     settings: Settings,
     inbox: Arc<Inbox>,
-    mut stop: watch::Receiver<Option<Duration>>,
+    mut stop: watch::Receiver<Option<Instant>>,
 ) {
     // Calls to the agent wait while it restarts, and must not hold up the supervision of HAProxy.
     let reports = watch::Sender::new(None);
-    let reporter = tokio::spawn(report(handle.clone(), launch, reports.subscribe()));
+    let reporter = tokio::spawn(report(handle.clone(), launch, reports.subscribe(), stop.clone()));
     // The working directory is the sandbox. Its absolute path may be too long for a Unix socket.
     let mut router = Router::new(settings, PathBuf::from("."));
     let (mut tables, latest) = (inbox.tables.subscribe(), reports.subscribe());
@@ -112,8 +135,11 @@ async fn serve(
     }
     let mut sent_at = Instant::now();
     let grace = loop {
-        if let Some(grace) = *stop.borrow_and_update() {
-            break grace;
+        let end = *stop.borrow_and_update();
+        if let Some(left) = end.map(|end| end.saturating_duration_since(Instant::now()))
+            && (left <= CLOSING || router.leave().await)
+        {
+            break left.min(CLOSING);
         }
         let table = tables.borrow_and_update().clone();
         if let Some(table) = table {
@@ -135,7 +161,12 @@ async fn serve(
 }
 
 /// Sends reports to the daemon, and shows the router's problem in the status of its task.
-async fn report(handle: Handle, launch: LaunchId, mut reports: watch::Receiver<Option<Report>>) {
+async fn report(
+    handle: Handle,
+    launch: LaunchId,
+    mut reports: watch::Receiver<Option<Report>>,
+    stop: watch::Receiver<Option<Instant>>,
+) {
     drop(handle.update(launch, Status::new(TaskState::Running)).await);
     let mut shown = None;
     while reports.changed().await.is_ok() {
@@ -146,7 +177,8 @@ async fn report(handle: Handle, launch: LaunchId, mut reports: watch::Receiver<O
             ..Status::new(TaskState::Running)
         };
         drop(handle.send_message(report.message()).await);
-        if shown.replace(status.clone()).as_ref() != Some(&status) {
+        let is_stopping = stop.borrow().is_some();
+        if !is_stopping && shown.replace(status.clone()).as_ref() != Some(&status) {
             drop(handle.update(launch, status).await);
         }
     }

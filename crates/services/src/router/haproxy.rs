@@ -13,6 +13,8 @@ use tokio::net::UnixStream;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::router::config::Servers;
+use crate::router::slots::Slots;
 use crate::router::{Route, config};
 
 const PROGRAM: &str = "haproxy";
@@ -40,13 +42,15 @@ pub(crate) struct Process {
     backends: BTreeMap<String, BTreeMap<String, (SocketAddr, Phase)>>,
     /// The routes that it was started with, by name and without servers.
     routes: BTreeMap<String, Route>,
+    /// By backend; empty if it can add servers.
+    slots: BTreeMap<String, Slots>,
 }
 
 fn cannot_run(error: io::Error) -> String {
     match error.kind() {
         io::ErrorKind::NotFound => {
-            "HAProxy is not installed on this node: run `apt-get install haproxy` there, then \
-             `systemctl disable --now haproxy`"
+            "HAProxy is not installed on this node: run `apt-get install haproxy` or `dnf install haproxy` there, \
+             then `systemctl disable --now haproxy`"
                 .to_owned()
         }
         _ => format!("cannot run {PROGRAM}: {error}"),
@@ -57,6 +61,25 @@ fn command(mode: &str, config: &Path) -> Command {
     let mut command = Command::new(PROGRAM);
     command.args([mode, "-f"]).arg(config).stdin(Stdio::null()).kill_on_drop(true);
     command
+}
+
+/// How the installed HAProxy gets its servers. It can be upgraded while the router runs.
+pub(super) async fn installed() -> Result<Servers, String> {
+    let output = timeout(TIMEOUT, Command::new(PROGRAM).arg("-v").kill_on_drop(true).output()).await;
+    let output = output.map_err(|_| "`haproxy -v` timed out".to_owned())?.map_err(cannot_run)?;
+    servers_of(&String::from_utf8_lossy(&output.stdout))
+}
+
+pub(super) fn servers_of(banner: &str) -> Result<Servers, String> {
+    let version = banner.split_whitespace().skip_while(|word| *word != "version").nth(1).unwrap_or_default();
+    let mut numbers = version.split(['.', '-']).map_while(|it| it.parse::<u32>().ok());
+    match numbers.next().zip(numbers.next()) {
+        Some((..2, _) | (2, ..4)) => Err(format!(
+            "this node has HAProxy {version}, and the edge proxy needs 2.4 or later: install a newer one there"
+        )),
+        Some((2, 4 | 5)) => Ok(Servers::WithSpares),
+        _ => Ok(Servers::Listed),
+    }
 }
 
 /// HAProxy's alerts if it rejects a configuration.
@@ -75,24 +98,38 @@ impl Process {
         number: u64,
         proxies: &str,
         routes: &[Route],
+        servers: Servers,
     ) -> Result<Self, String> {
         let (file, socket) = (dir.join("haproxy.cfg"), dir.join(format!("haproxy-{number}.sock")));
         let open_files = getrlimit(Resource::Nofile).maximum.unwrap_or(1 << 32);
-        std::fs::write(&file, config::global(&socket, open_files) + proxies)
-            .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
-        if let Some(alerts) = check(&file).await? {
-            return Err(format!(
-                "HAProxy rejected its configuration (it must be version 2.6 or later): {alerts}"
-            ));
+        let write = |proxies: &str| {
+            std::fs::write(&file, config::global(&socket, open_files) + proxies)
+                .map_err(|error| format!("cannot write {}: {error}", file.display()))
+        };
+        write(proxies)?;
+        let mut alerts = check(&file).await?;
+        if alerts.as_ref().is_some_and(|it| it.contains(config::IDLE_CLOSE)) {
+            write(&proxies.replace(&format!("  option {}\n", config::IDLE_CLOSE), ""))?;
+            alerts = check(&file).await?;
         }
+        if let Some(alerts) = alerts {
+            return Err(format!("HAProxy rejected its configuration: {alerts}"));
+        }
+        let with_spares = routes.iter().filter(|_| servers == Servers::WithSpares);
+        let slots = with_spares.map(|route| (route.name.clone(), Slots::new(route))).collect();
         let servers = |route: &Route| {
             route.servers.iter().map(|(id, at)| (id.clone(), (*at, Phase::Serving))).collect()
         };
         let backends = routes.iter().map(|route| (route.name.clone(), servers(route))).collect();
         let bare = |route: &Route| (route.name.clone(), Route { servers: BTreeMap::new(), ..route.clone() });
         let routes = routes.iter().map(bare).collect();
-        let mut process =
-            Self { child: command("-db", &file).spawn().map_err(cannot_run)?, socket, backends, routes };
+        let mut process = Self {
+            child: command("-db", &file).spawn().map_err(cannot_run)?,
+            socket,
+            backends,
+            routes,
+            slots,
+        };
         let deadline = Instant::now() + TIMEOUT;
         while process.ask("show info").await.is_err() {
             if !process.is_running() || Instant::now() > deadline {
@@ -109,6 +146,13 @@ impl Process {
 
     pub(crate) async fn exited(&mut self) {
         drop(self.child.wait().await);
+    }
+
+    /// Makes it pass the further requests of its open connections to the process that has replaced it.
+    pub(crate) async fn hand_over(&self, dir: &Path) {
+        if let Err(error) = self.ask(&format!("add acl {} 1", dir.join(config::REPLACED).display())).await {
+            tracing::warn!(error, "a replaced HAProxy keeps its own routes");
+        }
     }
 
     /// Stops accepting connections. The process exits when its last one is closed.
@@ -148,7 +192,11 @@ impl Process {
                 |own: &Route| own.matches.is_subset(&route.matches) && own.ports.is_subset(&route.ports);
             let takes_new = self.routes.get(&route.name).is_some_and(is_same);
             for (id, address) in route.servers.iter().filter(|_| takes_new) {
-                let path = format!("{}/{id}", route.name);
+                if !servers.contains_key(id) && self.slots.get_mut(&route.name).is_some_and(|it| !it.take(id))
+                {
+                    return Err(format!("{} has no spare server left", route.name));
+                }
+                let path = self.path(&route.name, id);
                 match servers.insert(id.clone(), (*address, Phase::Serving)) {
                     Some((before, _)) if before != *address => {
                         return Err(format!("{path} has a new address"));
@@ -156,7 +204,12 @@ impl Process {
                     Some((_, Phase::Serving)) => continue,
                     Some(_) => {}
                     None => {
-                        commands.push(format!("add server {path} {}", config::server(*address)));
+                        commands.push(match self.slots.is_empty() {
+                            true => format!("add server {path} {}", config::server(*address)),
+                            false => {
+                                format!("set server {path} addr {} port {}", address.ip(), address.port())
+                            }
+                        });
                         commands.push(format!("enable health {path}"));
                         if route.behaviour.sticky {
                             commands.push(format!("enable dynamic-cookie backend {}", route.name));
@@ -168,23 +221,44 @@ impl Process {
             // The checks lag behind at the end of a partition, and a backend without a server that is up responds with 503 at once.
             if self.loses_last_server_up(route).await? {
                 let staying = route.servers.keys().filter(|id| servers.contains_key(*id));
-                commands.extend(staying.map(|id| format!("set server {}/{id} health up", route.name)));
+                commands
+                    .extend(staying.map(|id| format!("set server {} health up", self.path(&route.name, id))));
             }
             for (id, (_, phase)) in servers.iter_mut().filter(|(id, _)| !route.servers.contains_key(*id)) {
                 if *phase == Phase::Serving {
-                    commands.push(format!("set server {}/{id} state maint", route.name));
+                    commands.push(format!("set server {} state maint", self.path(&route.name, id)));
                     *phase = Phase::Draining;
                 }
             }
             self.backends.insert(route.name.clone(), servers);
             for command in commands {
                 let response = self.ask(&command).await?;
-                if !matches!(response.trim(), "" | "New server registered.") {
+                let is_moved =
+                    ["IP changed from", "no need to change"].iter().any(|it| response.starts_with(it));
+                if !is_moved && !matches!(response.trim(), "" | "New server registered.") {
                     return Err(format!("`{command}` failed: {}", response.trim()));
                 }
             }
         }
         Ok(())
+    }
+
+    /// How commands name the server of an instance.
+    fn path(&self, backend: &str, id: &str) -> String {
+        format!("{backend}/{}", self.slots.get(backend).and_then(|slots| slots.name(id)).unwrap_or(id))
+    }
+
+    async fn delete(&mut self, backend: &str, id: &str) -> Result<bool, String> {
+        if let Some(slots) = self.slots.get_mut(backend) {
+            slots.release(id);
+            return Ok(true);
+        }
+        Ok(self.ask(&format!("del server {backend}/{id}")).await?.trim() == "Server deleted.")
+    }
+
+    /// Whether its health path has had a request.
+    pub(crate) async fn is_monitored(&self) -> bool {
+        self.select("health 2", 0, "stot", "0").await.is_ok_and(|unused| unused.is_empty())
     }
 
     /// Whether some servers are up, and `route` has none of them.
@@ -216,7 +290,7 @@ impl Process {
             }
             for (id, (_, phase)) in servers.clone() {
                 if matches!(phase, Phase::Idle { since } if since.elapsed() >= DELETE_AFTER)
-                    && self.ask(&format!("del server {backend}/{id}")).await?.trim() == "Server deleted."
+                    && self.delete(&backend, &id).await?
                 {
                     servers.remove(&id);
                 }
@@ -233,7 +307,9 @@ impl Process {
         column: &str,
         value: &str,
     ) -> Result<BTreeSet<String>, String> {
-        self.select(&format!("{backend} 4"), 1, column, value).await
+        let names = self.select(&format!("{backend} 4"), 1, column, value).await?;
+        let Some(slots) = self.slots.get(backend) else { return Ok(names) };
+        Ok(names.iter().filter_map(|name| slots.id(name)).collect())
     }
 
     /// The backends that have no server up.

@@ -68,6 +68,11 @@ pub struct Table {
 pub struct Options {
     /// See [`Settings::trusted_proxies`].
     pub trusted_proxies: Option<Vec<(IpAddr, u8)>>,
+    /// The networks whose connections must start with a PROXY header. No other client may send one.
+    pub proxy_protocol: Vec<(IpAddr, u8)>,
+    pub keep_alive_ms: Option<u64>,
+    pub health_path: Option<String>,
+    pub stop_delay_ms: Option<u64>,
     pub access_log: bool,
     /// Whether other nodes also run a proxy.
     pub has_peers: bool,

@@ -11,9 +11,11 @@ mod executor;
 mod haproxy;
 mod isolation;
 mod labels;
+mod listeners;
 mod message;
 mod relay;
 mod routes;
+mod slots;
 mod supervisor;
 #[cfg(test)]
 mod tests;
@@ -21,6 +23,7 @@ mod udp;
 
 pub use channel::Channel;
 pub use executor::run;
+pub(crate) use executor::{CLOSING, GRACE};
 pub use labels::Mode;
 pub(crate) use labels::{NOT_SELECTED, exposed, has_labels, wildcard_of};
 pub use message::{Generation, Options, Pem, Report, Settings, Table};

@@ -1,27 +1,20 @@
 //! Keeps HAProxy running with the newest table.
-//!
-//! The router owns the listening sockets, and every HAProxy process inherits them. So a port that is in use affects only
-//! its own route, and connections wait in the backlog while a process is replaced or restarted.
-
-#![allow(unsafe_code, reason = "inherited sockets are known only by number")]
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, Write};
-use std::net::TcpListener;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
 use crate::router::certificates::Certificates;
-use crate::router::config::{self, Frame};
-use crate::router::haproxy::Process;
+use crate::router::config::{self, Frame, Servers};
+use crate::router::haproxy::{self, Process};
+use crate::router::listeners::Listeners;
 use crate::router::{Channel, Options, Report, Route, Settings, Table, isolation};
 
 /// Pause between two steps while servers join or drain, and otherwise.
@@ -35,16 +28,15 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Most replaced processes that still have connections. The oldest is killed to make room.
 const RETIRED_MAX: usize = 32;
-const BACKLOG: i32 = 4_096;
+/// By default, Amazon's balancers withdraw a target after two failed checks, 30 s apart.
+const STOP_DELAY_MS: u64 = 65_000;
 
 /// The HAProxy processes of one node.
 #[derive(Debug)]
 pub(crate) struct Router {
     settings: Settings,
     dir: PathBuf,
-    /// Sockets that the agent has opened for ports below 1024.
-    inherited: BTreeMap<u16, RawFd>,
-    listeners: BTreeMap<u16, TcpListener>,
+    pub(super) listeners: Listeners,
     relays: super::udp::Relays,
     pub(crate) current: Option<Process>,
     /// The configuration of `current` without servers; empty if it must be replaced.
@@ -64,21 +56,21 @@ pub(crate) struct Router {
     /// The ports that refuse connections, and when that was last decided.
     cut_off: BTreeSet<u16>,
     cut_off_at: Instant,
+    /// Whether the health path has had a request, and since when it fails.
+    is_monitored: bool,
+    leaving_since: Option<Instant>,
 }
 
 impl Router {
     /// Creates a router that keeps its files in `dir`. It does not listen before its first table.
     pub(crate) fn new(settings: Settings, dir: PathBuf) -> Self {
-        let inherited =
-            |port: u16| Some((port, std::env::var(format!("PROFFER_LISTEN_FD_{port}")).ok()?.parse().ok()?));
         Self {
-            inherited: [settings.http_port, settings.https_port].into_iter().filter_map(inherited).collect(),
+            listeners: Listeners::new(&settings),
             channel: Channel::new(settings.http_port),
             certificates: Certificates::default(),
             options: None,
             settings,
             dir,
-            listeners: BTreeMap::new(),
             relays: Default::default(),
             current: None,
             shape: String::new(),
@@ -91,6 +83,8 @@ impl Router {
             is_busy: false,
             cut_off: BTreeSet::new(),
             cut_off_at: Instant::now(),
+            is_monitored: false,
+            leaving_since: None,
         }
     }
 
@@ -108,7 +102,9 @@ impl Router {
         let closed_udp_ports = Some(self.relays.update(&self.settings, &table.routes));
         let routes = table.routes.iter().filter(|route| route.udp_ports.is_empty()).cloned().collect();
         let table = &Table { generation: table.generation, routes, options: table.options.clone() };
-        let mut closed_ports = self.listen(table);
+        let ports = table.routes.iter().flat_map(|route| &route.ports).copied();
+        let ports = ports.chain([self.settings.http_port, self.settings.https_port]).collect();
+        let mut closed_ports = self.listeners.update(&self.settings, ports);
         self.note_joining(table);
         let table = &self.admit(table).await;
         self.replace_if_needed(table).await;
@@ -145,20 +141,18 @@ impl Router {
         }
     }
 
-    pub(super) fn listener(&self, port: u16) -> Option<BorrowedFd<'_>> {
-        // SAFETY: the agent has passed it to this process, which never closes it.
-        let inherited = self.inherited.get(&port).map(|fd| unsafe { BorrowedFd::borrow_raw(*fd) });
-        self.listeners.get(&port).map(AsFd::as_fd).or(inherited)
-    }
-
-    /// Closing the socket would not do: other processes have it too, and only the agent can bind a port below 1024.
-    fn stop_listening(&self, port: u16) {
-        // A second shutdown would mark the socket as closed for reading, and all later connections would inherit that.
-        if let Some(listener) =
-            self.listener(port).filter(|it| rustix::net::sockopt::socket_acceptconn(it) == Ok(true))
-        {
-            let _ = rustix::net::shutdown(listener, rustix::net::Shutdown::Read);
-        }
+    /// Makes the health path fail from the next step on. Returns whether load balancers have had the time to notice.
+    pub(crate) async fn leave(&mut self) -> bool {
+        let Some(process) = &self.current else { return true };
+        self.is_monitored = self.is_monitored || process.is_monitored().await;
+        let delay = Duration::from_millis(
+            self.options.as_ref().and_then(|it| it.stop_delay_ms).unwrap_or(STOP_DELAY_MS),
+        );
+        let begin = || {
+            info!(?delay, "failing the health path before stopping");
+            Instant::now()
+        };
+        !self.is_monitored || self.leaving_since.get_or_insert_with(begin).elapsed() >= delay
     }
 
     async fn check_isolation(&mut self, table: &Table) {
@@ -176,15 +170,14 @@ impl Router {
             warn!(?ports, "the ports that reach no instance have changed");
         }
         // Repeated, because each new HAProxy process makes its sockets listen.
-        ports.iter().for_each(|port| self.stop_listening(*port));
-        let fails_to_listen =
-            |port: &&u16| self.listener(**port).is_some_and(|it| rustix::net::listen(it, BACKLOG).is_err());
+        ports.iter().for_each(|port| self.listeners.pause(*port));
+        let fails_to_listen = |port: &&u16| !self.listeners.resume(**port);
         let ports = self.cut_off.difference(&ports).filter(fails_to_listen).chain(&ports).copied().collect();
         if !self.cut_off.is_subset(&ports) {
             // HAProxy has paused these listeners.
             self.shape.clear();
             self.replace_if_needed(table).await;
-            ports.iter().for_each(|port| self.stop_listening(*port));
+            ports.iter().for_each(|port| self.listeners.pause(*port));
         }
         (self.cut_off, self.cut_off_at) = (ports, Instant::now());
     }
@@ -205,7 +198,7 @@ impl Router {
 
     /// Stops listening, and gives open connections `grace` to end.
     pub(crate) async fn stop(mut self, grace: Duration) {
-        self.listeners.keys().chain(self.inherited.keys()).for_each(|port| self.stop_listening(*port));
+        self.listeners.binds().keys().for_each(|port| self.listeners.pause(*port));
         let all = async {
             if let Some(process) = &self.current {
                 process.retire().await;
@@ -217,39 +210,16 @@ impl Router {
         let _ = timeout(grace, all).await;
     }
 
-    /// Opens and closes listening sockets. Returns the ports that cannot be opened.
-    fn listen(&mut self, table: &Table) -> BTreeMap<u16, String> {
-        let Settings { http_port, https_port, .. } = &self.settings;
-        let service_ports: BTreeSet<u16> =
-            table.routes.iter().flat_map(|route| &route.ports).copied().collect();
-        let wanted: BTreeSet<u16> = service_ports.iter().chain([http_port, https_port]).copied().collect();
-        self.listeners.retain(|port, _| wanted.contains(port));
-        let mut closed = BTreeMap::new();
-        for port in wanted {
-            if self.listeners.contains_key(&port) || self.inherited.contains_key(&port) {
-                continue;
-            }
-            let open = || {
-                self.settings.check_port(port)?;
-                let listener = TcpListener::bind((self.settings.address_for(port), port))?;
-                rustix::net::listen(&listener, BACKLOG)?;
-                fcntl_setfd(&listener, FdFlags::empty())?;
-                Ok::<_, io::Error>(listener)
-            };
-            match open() {
-                Ok(listener) => drop(self.listeners.insert(port, listener)),
-                Err(error) => drop(closed.insert(port, error.to_string())),
-            }
-        }
-        closed
-    }
-
-    fn render(&self, table: &Table, servers: bool) -> String {
-        let own = self.listeners.iter().map(|(port, listener)| (*port, listener.as_raw_fd()));
-        let sockets = own.chain(self.inherited.clone()).collect();
-        let access_log = self.options.as_ref().is_some_and(|options| options.access_log);
-        let frame =
-            Frame { settings: &self.settings, sockets, dir: &self.dir, channel: &self.channel, access_log };
+    fn render(&self, table: &Table, servers: Servers) -> String {
+        let unset = Options::default();
+        let frame = Frame {
+            settings: &self.settings,
+            sockets: self.listeners.binds(),
+            dir: &self.dir,
+            channel: &self.channel,
+            options: self.options.as_ref().unwrap_or(&unset),
+            is_leaving: self.leaving_since.is_some(),
+        };
         config::proxies(&frame, &table.routes, servers)
     }
 
@@ -259,8 +229,11 @@ impl Router {
         let entries = BTreeMap::from_iter(table.routes.iter().map(|it| (&it.name, (&it.matches, &it.ports))));
         let certificates =
             self.certificates.list(&self.default_certificate().unwrap_or_default(), &table.routes);
-        let shape =
-            format!("{}{entries:?}{certificates}{}", self.render(table, false), self.certificates.revision);
+        let shape = format!(
+            "{}{entries:?}{certificates}{}",
+            self.render(table, Servers::Omitted),
+            self.certificates.revision
+        );
         if self.current.is_some() && shape == self.shape {
             self.failure = None;
             return;
@@ -272,6 +245,8 @@ impl Router {
             Ok(process) => {
                 info!(routes = table.routes.len(), "started HAProxy");
                 if let Some(old) = self.current.replace(process) {
+                    self.is_monitored = self.is_monitored || old.is_monitored().await;
+                    old.hand_over(&self.dir).await;
                     old.retire().await;
                     self.retired.push_front(old);
                     self.retired.truncate(RETIRED_MAX);
@@ -296,12 +271,13 @@ impl Router {
     }
 
     async fn start_with(&self, table: &Table, certificate: &Path) -> Result<Process, String> {
-        std::fs::write(
-            self.dir.join(config::CERTIFICATE_LIST),
-            self.certificates.list(certificate, &table.routes),
-        )
-        .map_err(|error| format!("cannot write the list of certificates: {error}"))?;
-        Process::start(&self.dir, self.starts, &self.render(table, true), &table.routes).await
+        let (servers, certificates) =
+            (haproxy::installed().await?, self.certificates.list(certificate, &table.routes));
+        for (file, text) in [(config::CERTIFICATE_LIST, certificates.as_str()), (config::REPLACED, "")] {
+            std::fs::write(self.dir.join(file), text)
+                .map_err(|error| format!("cannot write {file}: {error}"))?;
+        }
+        Process::start(&self.dir, self.starts, &self.render(table, servers), &table.routes, servers).await
     }
 
     /// A certificate that HAProxy rejects must not take the plain routes down, so a self-signed one replaces it.

@@ -2,6 +2,8 @@
 
 #![allow(clippy::print_stdout, reason = "why a test was skipped is told on standard output")]
 
+mod balancers;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -552,7 +554,7 @@ async fn a_proxy_that_reaches_no_instance_leaves_its_clients_to_its_peers() {
     drop(idle);
 
     // The agent's supervisor may hold a copy of a listener.
-    let _copy = router.listener(19_680).unwrap().try_clone_to_owned().unwrap();
+    let _copy = router.listeners.of(19_680).next().unwrap().try_clone_to_owned().unwrap();
     router.stop(Duration::from_secs(60)).await;
     assert_eq!(
         TcpStream::connect(at(19_680)).await.unwrap_err().kind(),
