@@ -33,7 +33,7 @@ def upgrade(site: Site, command: str) -> Iterator[str]:
         machine.run(command)
         until("its daemons to restart", lambda: check(len(daemons(machine) - earlier) == 3, machine.name))
         until("the site to settle", site.check_settled)
-    until("the new cluster version", lambda: site.proffer("admin", "finish-upgrade"))
+    site.insist("admin", "finish-upgrade")
     site.launch()
     yield "package upgrade"
     stopped = before - tasks()

@@ -2,12 +2,14 @@
 
 import ctypes
 import hashlib
+import re
 import shlex
 import shutil
 import socket
 import subprocess
 import time
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import TypeVar
 
@@ -27,6 +29,8 @@ QEMU = {
 }
 # With random addresses, QEMU translates the libraries again for every process.
 KERNEL_FLAGS = "quiet panic=-1 norandmaps mitigations=off init_on_alloc=0 cryptomgr.notests net.ifnames=0"
+# The clocks of x86-64 machines run this much slower, or emulation alone would trip the daemons' timeouts.
+SLOWDOWN = 3
 DATA_DISK = "virtio-blk-pci,drive=data,serial=data,addr=9"
 T = TypeVar("T")
 
@@ -40,15 +44,18 @@ def check(condition: object, message: object) -> None:
         raise Failed(message)
 
 
-def until(what: str, attempt: Callable[[], T], pause: float = 2) -> T:
+def until(what: str, attempt: Callable[[], T]) -> T:
     """Repeats an attempt until it raises no error."""
-    deadline = time.monotonic() + LIMIT_SECONDS
+    began = reported = time.monotonic()
     while True:
         try:
             return attempt()
         except (Failed, OSError) as error:
-            check(time.monotonic() < deadline, f"timed out waiting for {what}: {error}")
-        time.sleep(pause)
+            check(time.monotonic() < began + LIMIT_SECONDS, f"timed out waiting for {what}: {error}")
+            if time.monotonic() > reported + 120:
+                reported = time.monotonic()
+                print(f"         still waiting for {what}: {str(error).strip()[-300:]}")
+        time.sleep(3)
 
 
 def local(*words: object, stdin: str = "", env: dict[str, str] | None = None) -> str:
@@ -109,15 +116,29 @@ class Debian:
         shutil.rmtree(tree)
 
     def qemu(self, dir: Path) -> list[str]:
-        program, console = QEMU[self.architecture]
+        program, flags = QEMU[self.architecture]
+        if self.architecture == "amd64":
+            # The machine reads the host's time stamp counter, and is told a higher frequency.
+            # Its tick must be periodic, because one-shot timers would keep firing early.
+            khz = float(re.findall(r"bogomips\s*: (\S+)", Path("/proc/cpuinfo").read_text())[0]) * 500
+            flags += f" tsc_early_khz={khz * SLOWDOWN:.0f} nohz=off highres=off systemd.clock_usec={slow_time() * 1e6:.0f}"
         return [
             *f"{program} -accel tcg -m 2048 -nodefaults -no-user-config -display none -no-reboot".split(),
             *("-kernel", f"{self.dir}/vmlinuz", "-initrd", f"{dir}/initrd"),
-            *("-append", f"{console} {KERNEL_FLAGS}"),
+            *("-append", f"{flags} {KERNEL_FLAGS}"),
             *("-chardev", f"file,id=console,path={dir}/console.log,append=on", "-serial", "chardev:console"),
             *drive(dir, "root"),
             *("-device", "virtio-blk-pci,drive=root", "-device", "virtio-rng-pci"),
         ]
+
+
+@cache
+def first_boot() -> float:
+    return time.time()
+
+
+def slow_time() -> float:
+    return first_boot() + (time.time() - first_boot()) / SLOWDOWN
 
 
 def drive(dir: Path, name: str) -> list[str]:
@@ -172,6 +193,9 @@ class Machine:
     def await_shell(self) -> None:
         until(f"{self.name} to boot", lambda: self.is_on() and self.run("true"))
         check(self.is_on(), f"{self.name} did not boot: see {self.dir}/console.log")
+        if self.debian.architecture == "amd64":
+            # In place of NTP.
+            self.run(f"date --set @{slow_time():.2f}")
 
     def shut_down(self) -> None:
         """Runs `reboot`. QEMU exits at the reset, so that the disks can be examined before `power_on`."""

@@ -63,8 +63,6 @@ def three_machines(machines: dict[str, Machine], args: argparse.Namespace, dir: 
         list(pool.map(lambda it: it.run(install), machines.values()))
     yield "installed"
     key, certificate = dir / "site.key", dir / "site.crt"
-    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=*.example.com"
-    local(*request.split(), "-keyout", key, "-out", certificate)
     machines["host-1"].write("site.pem", certificate.read_text() + key.read_text())
     manual.follow(machines)
     yield "followed docs/site.md"
@@ -84,6 +82,9 @@ def three_machines(machines: dict[str, Machine], args: argparse.Namespace, dir: 
 
 
 def scenario(machines: dict[str, Machine], args: argparse.Namespace, dir: Path) -> Iterator[str]:
+    # First, because a later certificate would not yet be valid by the machines' slow clocks.
+    request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=*.example.com"
+    local(*request.split(), "-keyout", dir / "site.key", "-out", dir / "site.crt")
     events.start(list(machines.values()))
     for machine in machines.values():
         machine.run(PRECONDITIONS)

@@ -14,7 +14,7 @@ NETWORKS = {"shop": {"mode": "container", "name": "shop"}, "bridge": {"mode": "c
 VIP = "bridge.marathon.l4lb.thisdcos.directory"
 # psql prints a row once it is committed.
 WRITER = rf"""while sleep 2; do
-    echo "insert into rows default values returning 'row ' || id \watch 0.5" | psql -XAtq "$URL?connect_timeout=20" >{LEDGER}
+    echo "insert into rows default values returning 'row ' || id \watch 1" | psql -XAtq "$URL?connect_timeout=20" >{LEDGER}
 done"""
 # It lasts long enough for an event to find it running.
 TASK = ["bash", "-ec", f"echo start $LAUNCH/${{PROFFER_ATTEMPT:-1}} >{LEDGER}; sleep 3; echo end $LAUNCH >{LEDGER}"]
@@ -26,9 +26,11 @@ def web_service(name: str, network: str, instances: int) -> str:
     port = {"containerPort": 8080, "labels": {"VIP_0": f"/{name}:80"} if network == "bridge" else {}}
     app = {
         "id": f"eng/{name}",
+        "role": "eng",
         "instances": instances,
         "cpus": 0.1,
         "mem": 32,
+        "resourceLimits": {"cpus": "unlimited"},
         "args": ["/busybox", "sh", "-c", server],
         "container": {"docker": {"image": BUSYBOX}, "portMappings": [port]},
         "networks": [NETWORKS[network]],
@@ -63,8 +65,12 @@ class Site:
         """Runs on the workstation, at native speed."""
         return local("timeout", "--foreground", "25m", self.client, *words, stdin=stdin, env=self.env)
 
+    def insist(self, *words: str, stdin: str = "") -> str:
+        """Retries, because a busy machine can exceed the client's timeouts."""
+        return until("a command", lambda: self.proffer(*words, stdin=stdin))
+
     def show(self, command: str) -> Any:
-        return json.loads(until(command, lambda: self.proffer("-o", "json", *command.split())))
+        return json.loads(self.insist("-o", "json", *command.split()))
 
     def listed(self, kind: str) -> Any:
         return self.show(f"{kind} list")[f"{kind}s"]
@@ -83,12 +89,12 @@ class Site:
 
     def deploy(self) -> None:
         self.agents = {it["agent_id"] for it in self.listed("agent")}
+        self.insist(*"job create launch --force --cpus 0.1 --mem 32MiB --retries 3 --".split(), *TASK)
         for name in NETWORKS:
-            self.proffer("service", "add", "-", stdin=web_service(name, name, 2))
-        self.proffer("job", "create", "launch", "--cpus", "0.1", "--mem", "32MiB", "--retries", "3", "--", *TASK)
-        self.proffer(*f"package install postgresql --set servers=2 --set disk=1024 --set image={POSTGRES}".split())
-        url = self.proffer("postgresql", "user", "create", "shop").strip()
-        self.sql("create table rows (id uuid default gen_random_uuid())")
+            self.insist("service", "add", "-", stdin=web_service(name, name, 2))
+        self.insist(*f"package install postgresql --set servers=2 --set disk=1024 --set image={POSTGRES}".split())
+        url = self.insist("postgresql", "user", "create", "shop").strip()
+        self.sql("create table if not exists rows (id uuid default gen_random_uuid())")
         writer = {
             "id": "writer",
             "instances": len(self.machines),
@@ -100,10 +106,10 @@ class Site:
             "env": {"URL": url, "PATH": "/usr/lib/postgresql/15/bin:/usr/bin"},
             "container": {"docker": {"image": POSTGRES}},
         }
-        self.proffer("service", "add", "-", stdin=json.dumps(writer))
+        self.insist("service", "add", "-", stdin=json.dumps(writer))
 
     def sql(self, statement: str) -> str:
-        return self.proffer("postgresql", "psql", "-U", "shop", "-Atc", statement)
+        return self.insist("postgresql", "psql", "-U", "shop", "-Atc", statement)
 
     def launch(self) -> None:
         """Returns at the last acknowledgement, when some of the tasks run and others are only stored."""
@@ -154,10 +160,10 @@ class Site:
         self.await_service()
         until("the acknowledged launches", self.check_launches_ended)
         until("the site to settle", self.check_settled)
-        call = f"service exec eng/shop -- /busybox timeout 20 /busybox wget -qO- http://{VIP}/"
+        call = f"service exec eng/bridge -- /busybox timeout 20 /busybox wget -qO- http://{VIP}/"
         until("DNS and a VIP in a container", lambda: check(self.proffer(*call.split()) == "bridge\n", "another page"))
         rows = set(self.ledger.values("row"))
-        lost = rows - set(until("the rows", lambda: self.sql("table rows")).split())
+        lost = rows - set(self.sql("table rows").split())
         check(not lost, f"{len(lost)} acknowledged rows are lost: {sorted(lost)[:10]}")
         twice = [attempt for attempt, count in Counter(self.ledger.values("start")).items() if count > 1]
         check(not twice, f"started twice: {twice}")
