@@ -102,8 +102,7 @@ fn every_procedure_of_the_manual_works_on_a_secured_cluster() {
     assert!(!is_valid(you, &token));
     service_runs(you, 3);
 
-    // These need apt and systemd: `cargo xtask test-dist` runs them.
-    assert_eq!(Vec::from_iter(you.not_followed()), ["Install", "Uninstall"]);
+    assert_eq!(Vec::from_iter(you.not_followed()), [""; 0]);
 }
 
 /// `node-3` has joined after the backup, and holds the volume `db/pg`.

@@ -12,7 +12,6 @@ use crate::words::shell;
 struct View<'a> {
     top: Top<'a>,
     version: &'static str,
-    package: String,
     export: String,
 }
 
@@ -23,7 +22,6 @@ pub fn cli(frame: &Frame, masters: &str) -> Page {
     Page::of(&View {
         top: Top::new(frame, Place::Cli, "Install the CLI"),
         version,
-        package: format!("sudo apt install ./proffer_{version}_$(dpkg --print-architecture).deb"),
         export: format!("export PROFFER_MASTER={}{token}", shell(masters)),
     })
 }
