@@ -20,14 +20,15 @@ pub(super) fn daemon(daemon: Daemon, listen: SocketAddr, dir: &Path) -> (Finding
     let remedy = format!("choose another address with --listen, or as `listen` in {name}.toml");
     let finding = match TcpListener::bind(listen) {
         Ok(_) => PORTS.ok(format!("port {port} is free for the {name}")),
+        // Whatever the error: it may run in another network namespace.
+        Err(_) if stop::is_running(dir) => {
+            return (PORTS.ok(format!("the {name} listens on port {port}")), true);
+        }
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             PORTS.needs_root(&format!("bind port {port}"))
         }
         Err(error) if error.kind() != ErrorKind::AddrInUse => {
             PORTS.fatal(format!("the {name} cannot listen on {listen}: {error}"), remedy)
-        }
-        Err(_) if stop::is_running(dir) => {
-            return (PORTS.ok(format!("the {name} listens on port {port}")), true);
         }
         Err(_) => taken(port, &owners(&sockets("tcp", port)), |what| {
             PORTS.fatal(what, format!("stop it, or {remedy}"))
