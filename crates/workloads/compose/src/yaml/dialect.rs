@@ -19,7 +19,9 @@ pub(super) fn rewrite(text: &str, kind: &ErrorKind, at: usize) -> Option<String>
         }
         ErrorKind::UnknownQuotedScalarEscape => format!("{before}{}", unescape_apostrophes(rest)?),
         // The header of a block, directly below its key.
-        ErrorKind::SimpleKeyExpected if rest.starts_with(['|', '>']) => format!("{before} {rest}"),
+        ErrorKind::SimpleKeyExpected if rest.starts_with(['|', '>']) && lacks_value(above) => {
+            format!("{before} {rest}")
+        }
         ErrorKind::InvalidBlockScalarIndent if rest.starts_with('#') && line.trim().is_empty() => {
             format!("{above}{rest}")
         }
@@ -50,6 +52,12 @@ fn unescape_apostrophes(text: &str) -> Option<String> {
             other => out.push(other),
         }
     }
+}
+
+/// Whether `start` ends with a key or a dash. After a value, an indented line would continue that.
+fn lacks_value(start: &str) -> bool {
+    let mut lines = start.lines().filter_map(|line| line.split(" #").next()).map(str::trim);
+    lines.rfind(|it| !it.is_empty() && !it.starts_with('#')).is_some_and(|it| it.ends_with(':') || it == "-")
 }
 
 fn is_in_brackets(start: &str) -> bool {
