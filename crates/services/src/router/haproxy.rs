@@ -57,9 +57,12 @@ fn cannot_run(error: io::Error) -> String {
     }
 }
 
-fn command(mode: &str, config: &Path) -> Command {
-    let mut command = Command::new(PROGRAM);
-    command.args([mode, "-f"]).arg(config).stdin(Stdio::null()).kill_on_drop(true);
+/// A task's SIGTERM reaches all of its processes, but HAProxy must serve until the router retires it.
+const SERVE: [&str; 5] = ["/bin/sh", "-c", r#"trap '' TERM; exec "$0" "$@""#, PROGRAM, "-db"];
+
+fn command(argv: &[&str], config: &Path) -> Command {
+    let mut command = Command::new(argv[0]);
+    command.args(&argv[1..]).arg("-f").arg(config).stdin(Stdio::null()).kill_on_drop(true);
     command
 }
 
@@ -84,7 +87,7 @@ pub(super) fn servers_of(banner: &str) -> Result<Servers, String> {
 
 /// HAProxy's alerts if it rejects a configuration.
 pub(super) async fn check(config: &Path) -> Result<Option<String>, String> {
-    let checked = timeout(TIMEOUT, command("-c", config).output()).await;
+    let checked = timeout(TIMEOUT, command(&[PROGRAM, "-c"], config).output()).await;
     let checked = checked.map_err(|_| "`haproxy -c` timed out".to_owned())?.map_err(cannot_run)?;
     let output = String::from_utf8_lossy(&checked.stderr);
     let alerts: Vec<&str> = output.lines().filter(|line| line.contains("[ALERT]")).collect();
@@ -124,7 +127,7 @@ impl Process {
         let bare = |route: &Route| (route.name.clone(), Route { servers: BTreeMap::new(), ..route.clone() });
         let routes = routes.iter().map(bare).collect();
         let mut process = Self {
-            child: command("-db", &file).spawn().map_err(cannot_run)?,
+            child: command(&SERVE, &file).spawn().map_err(cannot_run)?,
             socket,
             backends,
             routes,

@@ -35,6 +35,8 @@ async fn the_health_path_shadows_no_route_and_fails_before_a_stop() {
     settle(&mut router, &table).await;
     assert!(get(at(19_180), "a.com", HEALTH).await.ends_with("web"));
     assert!(router.leave().await, "nothing has checked it");
+    // As at a shutdown while the agent is down.
+    router.current.as_ref().unwrap().signal(Signal::TERM);
     assert!(get(at(19_180), "10.0.0.1", HEALTH).await.starts_with("HTTP/1.1 200"));
     table.options.as_mut().unwrap().health_path = Some("/up".into());
     settle(&mut router, &table).await;
