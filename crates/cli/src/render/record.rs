@@ -33,7 +33,10 @@ pub(crate) fn status(status: &Status, width: Option<usize>) -> String {
     line("agents", format!("{reachable} reachable, {unreachable} unreachable"));
     line("frameworks", counts(&status.frameworks));
     line("tasks", counts(&status.tasks));
-    status.warnings.iter().for_each(|warning| line("warning", text::clean(warning)));
+    status
+        .warnings
+        .iter()
+        .for_each(|warning| line("warning", wrapped(words(&text::clean(warning)), "", width)));
     let summary = &status.summary;
     let pool = [
         ("total", &summary.total),
@@ -72,14 +75,27 @@ const LABEL_WIDTH: usize = 12;
 
 /// The items with commas between them, in lines that fit.
 fn listed(items: &[String], width: Option<usize>) -> String {
+    wrapped(items.iter().map(String::as_str), ",", width)
+}
+
+/// A command in backticks is one word, so that it can be copied.
+fn words(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_command = false;
+    text.split(move |letter| {
+        is_command ^= letter == '`';
+        letter == ' ' && !is_command
+    })
+}
+
+fn wrapped<'a>(items: impl Iterator<Item = &'a str>, separator: &str, width: Option<usize>) -> String {
     let room = width.map_or(usize::MAX, |width| width.saturating_sub(LABEL_WIDTH));
     let (mut text, mut used) = (String::new(), 0);
-    for (at, item) in items.iter().enumerate() {
-        // With the comma behind it.
-        let takes = item.chars().count() + 1;
+    for (at, item) in items.enumerate() {
+        let takes = item.chars().count() + separator.len();
         if at > 0 {
             let breaks = used + 1 + takes > room;
-            text.push_str(&if breaks { format!(",\n{:LABEL_WIDTH$}", "") } else { ", ".to_owned() });
+            text.push_str(separator);
+            text.push_str(&if breaks { format!("\n{:LABEL_WIDTH$}", "") } else { " ".to_owned() });
             used = if breaks { 0 } else { used + 1 };
         }
         text.push_str(item);
