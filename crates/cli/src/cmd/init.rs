@@ -10,6 +10,7 @@ use proffer_client::settings::ClusterSetting;
 use proffer_client::{AdminClient, credentials};
 use proffer_identity::Pin;
 use proffer_identity::keyring::Keyring;
+use proffer_support::finding::Status;
 use proffer_support::used_dirs::StateDir;
 use proffer_types::MasterId;
 use proffer_types::access::{NodeKind, Protection, SERVICES_ACCOUNT};
@@ -49,13 +50,6 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
         let state_dir = StateDir::of_master(&path, &master.data_dir, master.id);
         check_keys(&state_dir, &master.keys_dir)?;
         state_dir.check([]).map_err(node::missing_data)?;
-        if args.advertise.as_ref().is_some_and(|given| *given != master.advertise) {
-            tell!(
-                "proffer: warning: --advertise is ignored, because {} has {}",
-                path.display(),
-                master.advertise
-            );
-        }
         master.into()
     } else {
         let plan = plan(args.listen, args.advertise.as_deref(), &args.places).await?;
@@ -141,8 +135,13 @@ async fn check(args: &InitArgs, plan: &MasterPlan, out: &Out) -> Result<(), Fail
         return Ok(());
     }
     let mut findings = checks::master(&args.places, plan).await;
+    findings.extend(checks::ignored_address(&args.places, plan, args.advertise.as_deref()).await);
     findings.push(clock::local().await);
     if let Some(agent) = &agent {
+        // A master alone can wait for its DNS record, but the agent derives its own address from the master's.
+        for finding in findings.iter_mut().filter(|it| it.check == checks::ADDRESS.0) {
+            finding.fatal |= finding.status == Status::Failed;
+        }
         let mut more = preflight::agent(agent).await?;
         more.retain(|it| !findings.contains(it));
         findings.extend(more);

@@ -80,6 +80,17 @@ fn one_machine_becomes_a_cluster_although_its_name_is_on_loopback() {
 }
 
 #[test]
+fn a_mistyped_address_is_refused_and_its_correction_is_not_ignored() {
+    let Some(site) = site("a_mistyped_address_is_refused_and_its_correction_is_not_ignored", ["m1"]) else {
+        return;
+    };
+    let m1 = &site.machines[0];
+    refuses(m1, "proffer init --agent --advertise typo.invalid", 1, "does not resolve");
+    m1.good("test ! -e /etc/proffer/master.toml && proffer init --advertise typo.invalid");
+    refuses(m1, &format!("proffer init --advertise {}", m1.address), 1, "master.toml, and restart");
+}
+
+#[test]
 fn a_master_with_only_ipv6_addresses_listens_on_them() {
     let Some(site) = site("a_master_with_only_ipv6_addresses_listens_on_them", ["m1"]) else { return };
     let m1 = &site.machines[0];

@@ -41,6 +41,10 @@ pub(super) async fn check(
             let (listen, advertise) = master::addresses(args, before, glimpse.from);
             let plan = MasterPlan { listen, advertise, data_dir: before.data_dir.clone() };
             findings.extend(checks::master(&args.places, &plan).await);
+            // A replacement starts from new settings.
+            let given =
+                args.advertise.as_deref().filter(|_| args.replace.is_none() && before.keyring.is_some());
+            findings.extend(checks::ignored_address(&args.places, &plan, given).await);
         }
         None => {}
     }

@@ -18,6 +18,7 @@ use crate::args::reset::Daemon;
 use crate::fail::{Code, Failure};
 use crate::render::{Out, tell, text};
 
+pub(crate) const ADDRESS: Check = Check("address");
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A master that this machine has or will have.
@@ -74,9 +75,9 @@ pub(crate) async fn agent(places: &Places, mut plan: AgentPlan) -> Result<Vec<Fi
     let mut findings = programs::of(Daemon::Agent, places).await;
     findings.extend(probe(command).await);
     if !is_configured && plan.masters.is_empty() && plan.advertise.is_none() {
-        findings.retain(|it| it.check != "address");
+        findings.retain(|it| it.check != ADDRESS.0);
         findings.push(
-            Check("address")
+            ADDRESS
                 .skipped("the agent's address depends on the route to the masters", "name one with --master"),
         );
     }
@@ -125,7 +126,7 @@ fn complaint(output: &Output) -> String {
 }
 
 async fn advertised(MasterPlan { listen, advertise, .. }: &MasterPlan) -> Finding {
-    let check = Check("address");
+    let check = ADDRESS;
     let what = format!("the master advertises {advertise}");
     let remedy = "give an address of this machine with --advertise, or as `advertise` in master.toml";
     let found = address::resolve(advertise).await;
@@ -153,6 +154,27 @@ async fn advertised(MasterPlan { listen, advertise, .. }: &MasterPlan) -> Findin
     } else {
         check.ok(what)
     }
+}
+
+/// The finding about an `--advertise` that an existing master's settings override. Correcting a doubtful address must not seem to succeed.
+pub(crate) async fn ignored_address(
+    places: &Places,
+    plan: &MasterPlan,
+    given: Option<&str>,
+) -> Option<Finding> {
+    let given = given.filter(|given| *given != plan.advertise)?;
+    let what = format!(
+        "--advertise is ignored, because this machine's master already advertises {}",
+        plan.advertise
+    );
+    let remedy = format!(
+        "to change that, set `advertise = \"{given}\"` in {}, and restart proffer-master",
+        Daemon::Master.settings(places).display()
+    );
+    Some(match advertised(plan).await.status {
+        Status::Ok => ADDRESS.warning(what, remedy),
+        _ => ADDRESS.fatal(what, remedy),
+    })
 }
 
 /// Refuses a machine on which a daemon cannot start, and warns of other problems.
