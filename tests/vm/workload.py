@@ -162,6 +162,7 @@ class Site:
         until("the site to settle", self.check_settled)
         call = f"service exec eng/bridge -- /busybox timeout 20 /busybox wget -qO- http://{VIP}/"
         until("DNS and a VIP in a container", lambda: check(self.proffer(*call.split()) == "bridge\n", "another page"))
+        self.insist("network", "check", "shop")
         rows = set(self.ledger.values("row"))
         lost = rows - set(self.sql("table rows").split())
         check(not lost, f"{len(lost)} acknowledged rows are lost: {sorted(lost)[:10]}")
