@@ -5,7 +5,7 @@ set -eu
 arch=$1
 cd "$2"
 mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' 'Label: Debian' | head -n 1)
-mirror=${mirror:-http://deb.debian.org/debian}
+: "${mirror:?apt has no package lists of Debian: add a Debian source, and run apt-get update}"
 
 foreign=--foreign
 [ "$arch" != "$(dpkg --print-architecture)" ] || foreign=
