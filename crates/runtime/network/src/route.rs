@@ -169,7 +169,9 @@ pub(crate) struct Port {
 }
 
 /// The end that a container sees.
-pub(crate) const CONTAINER_LINK: &str = "eth0";
+const CONTAINER_LINK: &str = "eth0";
+/// The kernel turns this into [`CONTAINER_LINK`]. Linux 6.12 and earlier would refuse that name if the node has such a link.
+const CONTAINER_LINK_TEMPLATE: &str = "eth%d";
 
 /// Makes a container's link in its namespace, on the link with the index `lower`, and tells the node's end, `gateway`,
 /// who is there.
@@ -185,7 +187,7 @@ pub(crate) fn connect(
 ) -> io::Result<()> {
     let mut messages = Messages::default();
     messages.add(RTM_NEWLINK, CREATE | EXCLUSIVE, &link_header(0, true), |link| {
-        link.text(IFLA_IFNAME, CONTAINER_LINK);
+        link.text(IFLA_IFNAME, CONTAINER_LINK_TEMPLATE);
         link.bytes(IFLA_ADDRESS, &port.mac);
         link.number(IFLA_LINK, lower);
         link.number(

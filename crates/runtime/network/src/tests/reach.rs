@@ -16,6 +16,18 @@ use crate::{Maker, isolated, sysctl};
 const LOOPBACK: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 #[test]
+fn the_node_may_have_a_link_with_the_name_of_a_containers() {
+    alone!(|| {
+        run("ip", &["link", "add", "eth0", "type", "veth", "peer", "name", "eth1"]);
+        let directory = tempfile::tempdir().unwrap();
+        let maker = Maker::open(options(&directory)).unwrap();
+        let one = container(&maker, 1, &[tcp(31_001, 80)], "one");
+        within(&one.namespace, || run("ip", &["link", "show", "eth0"]));
+        assert!(call(&node(), Tcp, one.address, 80).starts_with("one "));
+    });
+}
+
+#[test]
 fn a_mapped_port_answers_from_everywhere() {
     alone!(|| {
         let directory = tempfile::tempdir().unwrap();
