@@ -102,8 +102,11 @@ impl Actual {
             (_, Some(Reason::AgentDraining | Reason::GroupEnded | Reason::GroupNotStarted)) => false,
             (State::Killed, Some(Reason::Unhealthy)) => instance.stop.is_none(),
             // The other members of a pod may be reported, and the rest killed, before the one that failed.
-            (State::Failed | State::Error, _) => {
-                let blamed = |it: &Task| it.id != task && matches!(it.state, State::Failed | State::Error);
+            (State::Failed | State::Error, _)
+            | (State::Dropped, Some(Reason::LaunchFailed | Reason::Unsupported)) => {
+                let blamed = |it: &Task| {
+                    it.id != task && matches!(it.state, State::Failed | State::Error | State::Dropped)
+                };
                 let first = !instance.tasks.iter().any(|it| blamed(it) && !it.bystander);
                 first && (instance.stop.is_none() || was_broken)
             }

@@ -52,6 +52,8 @@ fn only_the_services_own_failures_delay_it_and_quiet_resets_the_count() {
         (State::Finished, "", 0, Some(1000)),
         (State::Killed, "unhealthy", 0, Some(1150)),
         (State::Failed, "oom", 301_000, Some(1000)),
+        (State::Dropped, "launch_failed", 0, Some(1150)),
+        (State::Dropped, "unsupported", 301_000, Some(1000)),
     ] {
         cluster.wait(2000 + quiet_ms);
         cluster.report(&cluster.tasks_of("/a")[0], |status| {
