@@ -103,6 +103,13 @@ fn a_rolling_upgrade_and_its_rollback_restart_no_task() {
         has("network-pool", "10.64.0.0/14") && has("defaults", "0.5")
     });
 
+    let warning = cluster.you.on("master-1", "proffer cluster set edge-health-path /up 2>&1");
+    cluster
+        .you
+        .on("master-1", warning.split('`').nth(1).expect("a command that replaces the released proxy"));
+    cluster.you.until(YOU, "busybox wget -qO /dev/null http://node-1.example/up\necho 1", |_| true);
+    assert!(!cluster.you.on("master-1", "proffer status 2>&1").contains("edge-health-path"));
+
     install(&cluster.you, "master-3", Version::Released);
     cluster.you.on("master-3", "systemctl restart proffer-master || true");
     let has_stopped = "systemctl is-active proffer-master | grep -c inactive";
@@ -147,7 +154,8 @@ impl<'a> Cluster<'a> {
         you.on(YOU, "proffer cluster set network-pool 10.64.0.0/14");
         for name in NODES {
             let token = you.on(YOU, "proffer auth join-token --agent | grep -o 'pfj_[^ ]*'");
-            you.on(name, &format!("proffer join master-1.example:5050 {token}{EQUIP}\n{IMAGE}"));
+            let edge = if name == NODES[0] { "--edge" } else { "" };
+            you.on(name, &format!("proffer join {edge} master-1.example:5050 {token}{EQUIP}\n{IMAGE}"));
             let id = agent(&read(&you, "proffer agent list -o json"), name)["agent_id"].clone();
             you.until(YOU, &format!("proffer agent explain {id} -o json"), |why| {
                 why.to_string().contains("/dev/missing")
@@ -160,6 +168,7 @@ impl<'a> Cluster<'a> {
             "labels": {
                 "PROFFER_ALIASES": "www", "PROFFER_FILE:motto": "hello", "PROFFER_PLAIN_ENV": "true",
                 "PROFFER_AUTOSCALE": "min=1,max=1,cpu=0.6", "PROFFER_MIN_HEALTHY": "1s",
+                "HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "www.example.com",
             },
         });
         let each = json!({
@@ -173,7 +182,7 @@ impl<'a> Cluster<'a> {
         let agents = read(&you, "proffer agent list -o json");
         let mut cluster =
             Self { you, agents, stages: Vec::new(), tasks: BTreeMap::new(), processes: Default::default() };
-        cluster.record(2 + NODES.len());
+        cluster.record(3 + NODES.len());
         cluster
     }
 

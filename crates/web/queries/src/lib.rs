@@ -1,6 +1,7 @@
 //! What callers read of a master's state, filtered by their permissions: records, explanations and events. gRPC, REST and the
 //! dashboard all read through this crate. No I/O.
 
+mod edge;
 pub mod endpoints;
 pub mod events;
 pub mod explain;

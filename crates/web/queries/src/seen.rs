@@ -65,7 +65,8 @@ impl Seen {
     pub fn settings(&self) -> Vec<ClusterSetting> {
         let row = |name: &Name| {
             let Setting { set, imported } = self.registry.setting(*name);
-            let warning = (*name == Name::MetadataRoles).then(|| self.metadata_warning()).flatten();
+            let warning =
+                if *name == Name::MetadataRoles { self.metadata_warning() } else { self.edge_warning(*name) };
             proffer_wire::message!(ClusterSetting { name: name.to_string(), set, imported, warning })
         };
         Name::ALL.iter().map(row).collect()
