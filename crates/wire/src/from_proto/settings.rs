@@ -12,8 +12,10 @@ pub fn set_setting(request: pb::SetSettingRequest) -> Result<Call, Malformed> {
     parse(|problems| {
         let call = admin_id(request.call, problems)?;
         let Some(name) = Name::from_name(&request.name) else {
-            let known = Vec::from_iter(Name::ALL.iter().map(|name| name.name())).join(", ");
-            return problems.invalid(Path::Root.field("name"), format_args!("must be one of {known}"));
+            return problems.invalid(
+                Path::Root.field("name"),
+                "is not a setting: `proffer cluster settings` lists them",
+            );
         };
         let value = name
             .normalize(&request.value)
