@@ -1,6 +1,5 @@
 #!/bin/sh
 # debian.sh ARCHITECTURE DIRECTORY: creates a Debian 13 there, as `root.img`, `vmlinuz` and the directory `initramfs`.
-# No program of a foreign architecture runs here: its disk still has /debootstrap, whose second stage must run in the machine.
 set -eu
 arch=$1
 cd "$2"
@@ -11,7 +10,27 @@ foreign=--foreign
 [ "$arch" != "$(dpkg --print-architecture)" ] || foreign=
 debootstrap $foreign --arch="$arch" --variant=minbase \
     --include=systemd,systemd-sysv,udev,dbus,kmod,e2fsprogs,apparmor,nftables,ca-certificates,wget,socat trixie root "$mirror"
-[ -n "$foreign" ] || rm root/var/cache/apt/archives/*.deb
+if [ -n "$foreign" ]; then
+    # Emulating programs is much faster than emulating a machine. Installing the emulator would register it on the host.
+    apt-get download -q -o APT::Sandbox::User=root qemu-user qemu-user-static
+    for package in qemu-user*.deb; do dpkg-deb --extract "$package" emulator; done
+    if [ "$arch" = arm64 ]; then cpu=aarch64 machine=b7 model=cortex-a72; else cpu=x86_64 machine=3e model=Westmere; fi
+    # The second stage parses the whole index again for each pre-dependency.
+    dpkg-scanpackages root/var/cache/apt/archives >Packages
+    mv Packages root/var/lib/apt/lists/*_Packages
+    unshare --user sleep infinity &
+    until echo 0 0 65536 >/proc/$!/uid_map; do kill -0 $! && sleep 0.1 || exit; done 2>/dev/null
+    echo 0 0 65536 >/proc/$!/gid_map
+    mkdir emulator/formats
+    nsenter --user --target $! unshare --mount --net --pid --fork sh -ec '
+        mount -t binfmt_misc none emulator/formats || { echo "a foreign architecture needs Linux 6.7 on the host" >&2; exit 1; }
+        printf %s "$0" >emulator/formats/register
+        container=lxc QEMU_CPU=$1 chroot root /debootstrap/debootstrap --second-stage' \
+        ":$cpu:M:18:\\x$machine\\x00::$PWD/emulator/usr/bin/qemu-$cpu-static:F" "$model"
+    kill $!
+    rm -r emulator
+fi
+rm root/var/cache/apt/archives/*.deb
 
 mkdir -p apt/lists/partial apt/archives/partial
 : >apt/status

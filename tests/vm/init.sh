@@ -7,13 +7,6 @@ mount -t devtmpfs dev /dev
 for module in /modules/*; do insmod "$module"; done
 until [ -e /dev/vda ]; do sleep 0.1; done
 mount -t ext4 /dev/vda /root
-if [ -d /root/debootstrap ]; then
-    chroot /root /debootstrap/debootstrap --second-stage
-    rm /root/var/cache/apt/archives/*.deb
-    mount -o remount,ro /dev/vda /root || sync
-    echo 'second stage complete'
-    poweroff -f
-fi
 if [ ! -e /root/etc/systemd/system/test-shell.service ]; then
     cp -a /files/. /root
     : >/root/etc/machine-id

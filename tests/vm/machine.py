@@ -97,11 +97,6 @@ class Debian:
         shutil.rmtree(self.dir, ignore_errors=True)
         self.dir.mkdir()
         local("unshare", "--mount-proc", "--pid", "--fork", "--kill-child", "sh", script, architecture, self.dir)
-        if local("dpkg", "--print-architecture").strip() != architecture:
-            self.pack_initramfs(self.dir, {})
-            local("timeout", "--foreground", "2h", *self.qemu(self.dir))
-            console = self.dir / "console.log"
-            check(b"second stage complete" in console.read_bytes(), f"debootstrap failed: see {console}")
         (self.dir / "complete").touch()
 
     def pack_initramfs(self, to: Path, files: dict[str, str]) -> None:
