@@ -36,14 +36,17 @@ fn parse(table: &[u8]) -> Vec<HostMount> {
     table.split(|byte| *byte == b'\n').filter_map(mount).collect()
 }
 
-/// Leaves out a template's own mounts, which are all tmpfs, and automounts, which expire on the host while tasks need them.
-pub(crate) fn removable(mounts: &[HostMount]) -> impl Iterator<Item = &HostMount> {
+/// The mounts whose changes outdate a template. Automounts are left out: they expire on the host while tasks need them.
+pub(crate) fn watched(mounts: &[HostMount]) -> impl Iterator<Item = &HostMount> {
     let automatic = Vec::from_iter(mounts.iter().filter(|it| it.kind == "autofs"));
     mounts.iter().filter(move |it| {
-        it.kind != "tmpfs"
-            && it.point.parent().is_some()
-            && !automatic.iter().any(|above| it.point.starts_with(&above.point))
+        it.point.parent().is_some() && !automatic.iter().any(|above| it.point.starts_with(&above.point))
     })
+}
+
+/// Also leaves out a template's own mounts, which are all tmpfs.
+fn removable(mounts: &[HostMount]) -> impl Iterator<Item = &HostMount> {
+    watched(mounts).filter(|it| it.kind != "tmpfs")
 }
 
 /// Must be called only in a template.
@@ -127,5 +130,15 @@ mod tests {
         );
         let expected = HostMount { point: "/a b".into(), device: "8:2".into(), kind: "zfs".into() };
         assert_eq!(Vec::from_iter(removable(&mounts)), [&expected]);
+    }
+
+    #[test]
+    fn a_tmpfs_outdates_templates_only_where_tasks_see_it() {
+        let mounts = parse(
+            b"2 1 0:2 / /srv/cache rw - tmpfs tmpfs rw\n\
+            3 1 0:3 / /run/user/1000 rw - tmpfs tmpfs rw\n\
+            4 1 0:4 / /var/lib/docker/containers/a/shm rw - tmpfs shm rw\n",
+        );
+        assert_eq!(crate::shown_mounts(&mounts, &[]), [&mounts[0]]);
     }
 }

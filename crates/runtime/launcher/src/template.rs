@@ -219,10 +219,10 @@ fn is_left_out(point: &Path, covers: &BTreeSet<PathBuf>) -> bool {
     is_of_runtime || replaced(point) || covers.iter().any(|dir| point.starts_with(dir))
 }
 
-/// The removable mounts of the host that a template would have.
+/// The watched mounts of the host that a template would have.
 pub fn shown_mounts<'a>(mounts: &'a [HostMount], covers: &[PathBuf]) -> Vec<&'a HostMount> {
     let covers = cover_dirs(covers).unwrap_or_default();
-    host_mounts::removable(mounts).filter(|mount| !is_left_out(&mount.point, &covers)).collect()
+    host_mounts::watched(mounts).filter(|mount| !is_left_out(&mount.point, &covers)).collect()
 }
 
 /// What a template built now would hide because of unix sockets: directories, and single sockets in directories that tasks
