@@ -100,6 +100,10 @@ impl Listeners {
         }
     }
 
+    pub(super) fn pause_all(&self) {
+        self.own.keys().chain(self.inherited.keys()).for_each(|port| self.pause(*port));
+    }
+
     /// Returns whether the port accepts connections again.
     pub(super) fn resume(&self, port: u16) -> bool {
         self.of(port).all(|it| net::listen(it, BACKLOG).is_ok())

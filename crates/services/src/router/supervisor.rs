@@ -127,6 +127,10 @@ impl Router {
             self.cut_off.iter().map(|port| (*port, "its node reaches none of the instances".to_owned())),
         );
         let serving = self.current.is_some();
+        if !serving {
+            // A refused client tries the next node; in the backlog it would hang. The next process makes the sockets listen.
+            self.listeners.pause_all();
+        }
         Report {
             generation: table.generation,
             serving,
@@ -198,7 +202,7 @@ impl Router {
 
     /// Stops listening, and gives open connections `grace` to end.
     pub(crate) async fn stop(mut self, grace: Duration) {
-        self.listeners.binds().keys().for_each(|port| self.listeners.pause(*port));
+        self.listeners.pause_all();
         let all = async {
             if let Some(process) = &self.current {
                 process.retire().await;

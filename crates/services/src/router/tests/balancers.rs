@@ -51,6 +51,25 @@ async fn the_health_path_shadows_no_route_and_fails_before_a_stop() {
 }
 
 #[tokio::test]
+async fn connections_are_refused_while_haproxy_cannot_start() {
+    let test = "connections_are_refused_while_haproxy_cannot_start";
+    let Some((dir, mut router, routes)) = web_router(test, 19_800) else { return };
+    let table = served_by("web", routes, Options::default()).await;
+    let obstacle = dir.path().join("haproxy.cfg");
+    std::fs::create_dir(&obstacle).unwrap();
+    assert!(!router.step(&table).await.serving);
+    for port in [19_880, 19_801] {
+        let error = TcpStream::connect(at(port)).await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
+    }
+    std::fs::remove_dir(&obstacle).unwrap();
+    settle(&mut router, &table).await;
+    for port in [19_880, 19_801] {
+        assert!(get(at(port), "a.com", "/").await.ends_with("web"));
+    }
+}
+
+#[tokio::test]
 async fn an_idle_connection_outlives_its_process_and_instances() {
     let test = "an_idle_connection_outlives_its_process_and_instances";
     let Some((dir, mut router, routes)) = web_router(test, 19_200) else { return };
