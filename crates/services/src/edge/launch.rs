@@ -166,7 +166,11 @@ fn steps(config: &EdgeConfig, agent: &Agent, task_id: TaskId, stock: &mut Stock)
         executor.container.volumes.push(Volume { path: PROGRAM.into(), source, writable: false });
         executor.argv = vec![format!("{SANDBOX_DIR}/{PROGRAM}"), "edge".into()];
         executor.burst = Burst { cpus_milli: Some(0), memory_bytes: Some(0) };
-        executor.needs.push(features::LOW_PORTS.into());
+        // With inherited sockets, one port in use fails the whole launch, and `bind` is ignored. Agents with this feature let
+        // the proxy bind privileged ports itself.
+        if !has.contains(features::EDGE_ANY_PORT) {
+            executor.needs.push(features::LOW_PORTS.into());
+        }
         if let Some((role, name)) = config.certificate.clone() {
             executor.container.secrets.push(SecretFile { role, name, file: CERTIFICATE_FILE.into() });
             certificate = Some(format!("{SECRETS_DIR}/{CERTIFICATE_FILE}").into());
