@@ -50,6 +50,12 @@ fn runtime(config: &Config) -> Vec<Finding> {
     if has_namespaces && !findings[0].fatal {
         findings.extend([ids(config), images(config)]);
     }
+    if !has_namespaces && (config.edge || config.public) && is_root() {
+        findings.push(Check("edge").failed(
+            "with this containerizer, the edge proxy cannot listen on ports 80 and 443",
+            "remove `containerizer` from agent.toml, or run the proxy on another agent",
+        ));
+    }
     if let Err(error) = start::executor(config) {
         findings.push(Check("programs").fatal(error.to_string(), "install all programs of one release"));
     }
