@@ -339,6 +339,14 @@ fn agent_address(args: &JoinArgs) -> Result<Option<IpAddr>, Failure> {
     })
 }
 
+/// The message if an existing agent's settings override `--advertise`.
+fn ignored_address(args: &JoinArgs) -> Result<Option<String>, Failure> {
+    let path = args.places.config_dir.join("agent.toml");
+    let (Ok(Some(given)), Some(file)) = (agent_address(args), File::read(&path)?) else { return Ok(None) };
+    let differs = file.text("advertise") != Some(given.to_string());
+    Ok(differs.then(|| format!("--advertise is ignored, because {} exists", path.display())))
+}
+
 /// Writes what an agent needs, and starts it.
 async fn agent(
     args: &JoinArgs,
@@ -369,13 +377,8 @@ async fn agent(
             former.carry_over(&mut settings, &[]);
         }
         File::write(&path, "join", &settings)?;
-    } else if let Ok(Some(given)) = agent_address(args)
-        && File::read(&path)?.and_then(|file| file.text("advertise")) != Some(given.to_string())
-    {
-        tell!(
-            "proffer: warning: --advertise is ignored, because {} exists: set `advertise` there",
-            path.display()
-        );
+    } else if let Some(warning) = ignored_address(args)? {
+        tell!("proffer: warning: {warning}: set `advertise` there");
     }
     let agent = Agent::read(&args.places.config_dir)?.expect("it was read or written just now");
     let health = http::health(agent.local).await;

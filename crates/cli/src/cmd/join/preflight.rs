@@ -4,15 +4,17 @@ use proffer_client::access::{self, JoinError};
 use proffer_client::admin;
 use proffer_identity::Credentials;
 use proffer_identity::authority::Key;
-use proffer_support::finding::Finding;
+use proffer_support::finding::{Finding, Status};
 use proffer_support::used_dirs::StateDir;
 use proffer_types::{ErrorReason, MasterId};
 
-use super::{Before, agent_address, check_exposure, exposure, is_for_other, master, refused};
+use super::{
+    Before, agent_address, check_exposure, exposure, ignored_address, is_for_other, master, refused,
+};
 use crate::args::access::JoinArgs;
 use crate::args::reset::Daemon;
 use crate::fail::Failure;
-use crate::node::checks::{self, AgentPlan, MasterPlan, clock};
+use crate::node::checks::{self, ADDRESS, AgentPlan, MasterPlan, clock};
 use crate::node::http::Glimpse;
 use crate::node::settings::Agent;
 use crate::node::{self, with_progress};
@@ -59,7 +61,13 @@ pub(crate) async fn agent(args: &JoinArgs) -> Result<Vec<Finding>, Failure> {
         work_dir: args.work_dir.clone(),
         edge: exposure(args).is_some(),
     };
-    checks::agent(&args.places, plan).await
+    let mut findings = checks::agent(&args.places, plan).await?;
+    // Correcting a doubtful address must not seem to succeed.
+    let doubtful = findings.iter_mut().find(|it| it.check == ADDRESS.0 && it.status >= Status::Warning);
+    if let Some((finding, message)) = doubtful.zip(ignored_address(args)?) {
+        *finding = ADDRESS.fatal(message, "set `advertise` there, and restart proffer-agent");
+    }
+    Ok(findings)
 }
 
 /// What a token admits, which its text does not show. Masters of every release refuse a join as a master that does not
