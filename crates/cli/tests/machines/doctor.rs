@@ -1,7 +1,7 @@
 //! Machines that are unfit or unusual.
 
 use super::lines;
-use super::reuse::refuses;
+use super::reuse::{refuses, until};
 use super::site::{Machine, site};
 
 /// Runs a command for which `uname` reports Linux 2.6.
@@ -114,4 +114,25 @@ fn a_network_check_names_an_agent_that_advertises_loopback() {
     m1.good("proffer network create shop --role eng && proffer network allow shop --from nodes");
     let report = m1.good("! proffer network check shop");
     assert!(report.contains("loopback address 127.0.0.1") && !report.contains("UDP"), "{report}");
+    refuses(m1, &format!("{} --advertise {}", join.trim(), m1.address), 1, "--advertise is ignored");
+}
+
+#[test]
+fn a_port_in_use_costs_the_edge_proxy_only_that_listener() {
+    let Some(site) = site("a_port_in_use_costs_the_edge_proxy_only_that_listener", ["m1"]) else { return };
+    let m1 = &site.machines[0];
+    let squatter = m1.good("busybox httpd -f -p 127.0.0.1:443 -h /var/tmp >/dev/null 2>&1 & echo $!");
+    m1.good("proffer init --edge");
+    let add = r#"echo '{"id": "web", "cpus": 0.1, "cmd": "echo hello >index.html; busybox httpd -f -p $PORT0",
+        "labels": {"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "m1.example"}}' | proffer service add - --wait 2>&1"#;
+    m1.good(add);
+    until(m1, "busybox wget -qO- http://m1.example/ | grep -q hello");
+    until(m1, r#"proffer service show web 2>&1 | grep -q "port 443""#);
+    let output = m1.good(add);
+    assert!(output.contains("cannot listen on port 443"), "{output}");
+    m1.good(&format!("kill {squatter}"));
+    until(m1, r#"! proffer service show web 2>&1 | grep -q "port 443""#);
+
+    m1.good(r#"echo 'containerizer = "cgroup"' >>/etc/proffer/agent.toml"#);
+    assert!(found(m1, "proffer doctor", "failed").contains(&"edge".into()));
 }

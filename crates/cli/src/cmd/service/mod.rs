@@ -311,7 +311,20 @@ async fn report(
     out: &Out,
 ) -> Result<u8, Failure> {
     announce(&changed, &changed, done, Vec::new(), out)?;
-    if wait.wait { wait::wait(cluster, &changed, wait.timeout).await } else { Ok(0) }
+    if !wait.wait {
+        return Ok(0);
+    }
+    let code = wait::wait(cluster, &changed, wait.timeout).await?;
+    if code != 0 {
+        return Ok(code);
+    }
+    // Instances can be healthy while the edge proxy cannot serve them.
+    for id in changed.services.iter().take(LISTED_MAX).filter_map(|id| id.parse().ok()) {
+        let Ok(detail) = get::<ServiceDetail>(cluster, &id, "").await else { continue };
+        let is_new = |warning: &&String| !changed.warnings.iter().any(|known| known.ends_with(*warning));
+        detail.warnings.iter().filter(is_new).for_each(|it| crate::render::warn(it));
+    }
+    Ok(code)
 }
 
 /// Prints a change with `more` lines for people, or `record` for programs.
