@@ -314,6 +314,10 @@ check_daemons() {
     for daemon in master agent; do
         case $(systemctl is-active proffer-$daemon) in
         activating | failed) fail "proffer-$daemon is not running" "see 'journalctl -u proffer-$daemon'" ;;
+        inactive)
+            [ ! -e /etc/proffer/$daemon.toml ] ||
+                say "warning: proffer-$daemon is configured but stopped: run 'systemctl enable --now proffer-$daemon'"
+            ;;
         esac
     done
 }

@@ -263,6 +263,7 @@ other_formats() {
 tarball() {
     sh second/install.sh --format tarball second || die "install.sh"
     cp /usr/share/doc/proffer/examples/*.toml /etc/proffer/
+    sh second/install.sh second 2>&1 | grep -q 'proffer-agent is configured but stopped' || die "no warning"
     systemctl start proffer-master proffer-agent || die "start"
     until_true 60 run
     until_true 60 proffer service list
