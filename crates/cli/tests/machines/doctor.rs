@@ -126,7 +126,7 @@ fn a_port_in_use_costs_the_edge_proxy_only_that_listener() {
     let add = r#"echo '{"id": "web", "cpus": 0.1, "cmd": "echo hello >index.html; busybox httpd -f -p $PORT0",
         "labels": {"HAPROXY_GROUP": "external", "HAPROXY_0_VHOST": "m1.example"}}' | proffer service add - --wait 2>&1"#;
     m1.good(add);
-    until(m1, "busybox wget -qO- http://m1.example/ | grep -q hello");
+    until(m1, "busybox wget -qO- --header Host:m1.example http://127.0.0.1/ | grep -q hello");
     until(m1, r#"proffer service show web 2>&1 | grep -q "port 443""#);
     let output = m1.good(add);
     assert!(output.contains("cannot listen on port 443"), "{output}");
