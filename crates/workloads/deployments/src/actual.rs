@@ -113,7 +113,8 @@ impl Actual {
             (State::Finished, _) => ended && !was_broken && instance.stop.is_none(),
             _ => false,
         };
-        instance.tasks[at].bystander = matches!(reason, Some(Reason::GroupEnded | Reason::GroupNotStarted));
+        instance.tasks[at].bystander = matches!(reason, Some(Reason::GroupEnded | Reason::GroupNotStarted))
+            || (state == State::Dropped && !failed);
         let is_reboot = reason == Some(Reason::HostRebooted);
         let failure = failed.then(|| {
             let message = instance.tasks[at].message.clone();

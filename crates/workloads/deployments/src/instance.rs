@@ -89,7 +89,7 @@ pub struct Task {
     pub(crate) changed_ms: u64,
     /// Whether its health checks have ever passed.
     pub(crate) was_healthy: bool,
-    /// Whether it ended because of another member of its pod.
+    /// Whether it ended without being the cause of its pod's failure.
     pub(crate) bystander: bool,
 }
 

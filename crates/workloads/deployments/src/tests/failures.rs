@@ -127,8 +127,7 @@ fn a_drain_replaces_first_and_says_so_if_there_is_no_room() {
     assert_eq!(cluster.spread(), [0, 2, 2]);
 }
 
-#[test]
-fn a_pod_outlives_a_finished_member_and_ends_with_a_failed_one() {
+fn pod_of_three() -> Cluster {
     let container = |name: &str| {
         json!({"name": name, "resources": {"cpus": 1, "mem": 32}, "exec": {"command": {"shell": "true"}},
                "endpoints": [{"name": name, "hostPort": 0}]})
@@ -136,6 +135,26 @@ fn a_pod_outlives_a_finished_member_and_ends_with_a_failed_one() {
     let pod = json!({"id": "/p", "containers": [container("a"), container("b"), container("c")]});
     let mut cluster = Cluster::new(2, 3);
     cluster.deploy(parse_pod(&pod, &PathId::root()).unwrap().0.into());
+    cluster
+}
+
+#[test]
+fn a_dropped_member_neither_hides_nor_doubles_a_pods_failure() {
+    for reason in ["", "group_not_started", "launch_failed"] {
+        let mut cluster = pod_of_three();
+        let tasks = cluster.tasks_of("/p");
+        cluster.report(&tasks[0], |status| (status.state, status.reason) = (State::Dropped, reason.into()));
+        for task in &tasks[1..] {
+            cluster.report(task, |status| status.state = State::Failed);
+        }
+        let blamed = &tasks[usize::from(reason != "launch_failed")];
+        assert_eq!(cluster.desired.last_failure(&path("/p")).map(|it| &it.task), Some(blamed), "{reason:?}");
+    }
+}
+
+#[test]
+fn a_pod_outlives_a_finished_member_and_ends_with_a_failed_one() {
+    let mut cluster = pod_of_three();
     assert_eq!(cluster.spread(), [3, 0]);
     let tasks = cluster.tasks_of("/p");
     cluster.report(&tasks[0], |status| status.state = State::Finished);
