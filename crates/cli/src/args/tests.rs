@@ -149,3 +149,30 @@ fn what_is_granted_and_stored_is_named_strictly() {
         assert_eq!(parse(wrong).map(|cli| cli.verb).expect_err(wrong).exit_code(), 2, "{wrong}");
     }
 }
+
+/// Appends a table row for each command below `parent`, in the order of `--help`.
+fn index_rows(parent: &clap::Command, prefix: &str, rows: &mut Vec<String>) {
+    for command in parent.get_subcommands().filter(|it| !it.is_hide_set()) {
+        let name = format!("{prefix} {}", command.get_name());
+        let about = command.get_about().map(ToString::to_string).unwrap_or_default().replace('|', "\\|");
+        let emphasis = if command.has_subcommands() { "**" } else { "" };
+        rows.push(format!("| {emphasis}`{name}`{emphasis} | {about} |\n"));
+        index_rows(command, &name, rows);
+    }
+}
+
+#[test]
+fn command_index_matches_the_help() {
+    const HEADER: &str = "| Command | Description |\n|---|---|\n";
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
+    let page = std::fs::read_to_string(path).expect("the page");
+    let (introduction, listed) = page.split_once(HEADER).expect("the table");
+    let mut rows = Vec::new();
+    index_rows(&Cli::definition(), "proffer", &mut rows);
+    let table = rows.concat();
+    if std::env::var_os("PROFFER_BLESS").is_some() {
+        std::fs::write(path, format!("{introduction}{HEADER}{table}")).expect("written");
+    } else {
+        assert!(listed == table, "run `PROFFER_BLESS=1 cargo test -p proffer-cli --lib command_index`");
+    }
+}
