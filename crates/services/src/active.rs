@@ -11,6 +11,7 @@ use proffer_client::{AdminClient, Event as ClusterEvent, EventStream, Handle};
 use proffer_cluster::{AgentId, Cluster};
 use proffer_deployments::{Desired, Failure, InstanceId, Notice};
 use proffer_marathon::Options;
+use proffer_projects::Projects;
 use proffer_types::FrameworkInfo;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tokio::task::{JoinSet, coop::unconstrained};
@@ -95,7 +96,7 @@ pub(crate) enum Outcome {
     EdgeInputs(edge::settings::Inputs),
     /// A router's report that did not come through its agent.
     RouterReport(AgentId, Vec<u8>),
-    Committed(Desired, Result<(), store::Error>),
+    Committed(Desired, Projects, Result<(), store::Error>),
 }
 
 struct Active {
@@ -111,6 +112,7 @@ struct Active {
     edge_calls: mpsc::UnboundedSender<edge::calls::Call>,
     /// What the store has.
     stored: Desired,
+    projects: Projects,
     /// What the planner uses: `stored`, and the failures since, which delay launches before they are stored.
     desired: Desired,
     /// Failures that no commit includes yet.
@@ -213,6 +215,7 @@ impl Active {
         let (loaded, task_rows, listing) =
             tokio::join!(services::load(&store, options), admin.tasks(&filter), crate::observe::list(&admin));
         let (mut desired, task_rows) = (loaded?, task_rows?);
+        let projects = store::projects::load_revisions(&store).await?;
         let claims = edge::calls::load(&store).await?;
         let term = Term { handle: handle.clone(), admin: admin.clone(), store: store.clone(), outcomes };
         let (packages, engine) = Packages::start(&term, &views).await?;
@@ -239,6 +242,7 @@ impl Active {
         let (views, view) = watch::channel(Arc::new(View {
             desired: desired.clone(),
             actual: tasks.actual.clone(),
+            projects: projects.clone(),
             edge: Arc::default(),
             framework,
             secured,
@@ -260,9 +264,10 @@ impl Active {
             handle: handle.clone(),
             packages: packages.clone(),
             jobs: jobs.client.clone(),
-            rollouts: crate::api::rollouts::Rollouts::load(&store).await?,
+            identities: Arc::new(store::projects::Identities::load(&store).await?),
+            submitted: Arc::default(),
         };
-        let rollouts = Box::pin(crate::api::rollouts::run(services.clone()));
+        let steps = Box::pin(crate::api::steps::run(services.clone()));
         let autoscaler = Box::pin(crate::autoscale::run(term.clone(), services.clone()));
         let output = Box::pin(crate::jobs::output::keep_last_lines(jobs.client.clone(), identity.framework));
         let guarantees = Box::pin(jobs.poll_guarantees());
@@ -287,6 +292,7 @@ impl Active {
             edge_calls,
             must_commit: !desired.writes_since(&stored).is_empty(),
             stored,
+            projects,
             desired,
             unsaved: Vec::new(),
             is_committing: false,
@@ -303,7 +309,7 @@ impl Active {
         let background = async {
             tokio::select! {
                 error = engine => error,
-                error = rollouts => error.into(),
+                never = steps => match never {},
                 error = Box::pin(store::format::follow(upgrading)) => error.into(),
                 never = autoscaler => match never {},
                 never = settings => match never {},
@@ -392,7 +398,7 @@ impl Active {
             }
             Outcome::EdgeInputs(inputs) => self.edge.on_inputs(inputs),
             Outcome::RouterReport(agent, data) => self.edge.on_message(agent, &data),
-            Outcome::Committed(desired, result) => self.on_committed(desired, result)?,
+            Outcome::Committed(desired, projects, result) => self.on_committed(desired, projects, result)?,
         }
         Ok(true)
     }
@@ -460,7 +466,8 @@ impl Active {
         let (actual, checks) = (self.tasks.actual.clone(), self.tasks.checks.clone());
         let last = self.views.borrow();
         let edge = Arc::new(self.edge.status(&actual, now_ms()));
-        View { desired, actual, edge, checks, framework: last.framework.clone(), ..**last }
+        let (projects, framework) = (self.projects.clone(), last.framework.clone());
+        View { desired, actual, projects, edge, checks, framework, ..**last }
     }
 
     /// Publishes the view before the events, because their readers fetch the state next.
@@ -487,9 +494,10 @@ impl Active {
         let (began, mut changed) = (Instant::now(), has_own);
         let is_isolated = std::mem::take(&mut self.must_isolate);
         while let Some(change) = self.next_change.take_if(|_| !is_isolated) {
-            let (desired, reply) = change(&view, now);
-            changed |= desired.is_some();
-            view.desired = desired.unwrap_or(view.desired);
+            let (new, reply) = change(&view, now);
+            if let Some(new) = new {
+                ((view.desired, view.projects), changed) = (new, true);
+            }
             self.replies.push(reply);
             // A change that exceeds its team's share must not fail together with others.
             if began.elapsed() < COMMIT_BATCH_TIME && !self.term.store.used().is_crowded() {
@@ -503,18 +511,31 @@ impl Active {
         (self.must_commit, self.is_committing) = (false, true);
         let (old, desired, is_by_user) = (self.stored.clone(), view.desired, !self.replies.is_empty());
         let (metrics, term) = (Arc::clone(&self.metrics), self.term.clone());
+        let (old_projects, projects) = (self.projects.clone(), view.projects);
         self.workers.spawn(async move {
             let began = Instant::now();
-            let result = services::commit(&term.store, &old, &desired, is_by_user).await;
+            let result = store::projects::commit(
+                &term.store,
+                (&old, &old_projects),
+                (&desired, &projects),
+                is_by_user,
+            )
+            .await;
             metrics.commits.observe(&[], began.elapsed());
-            term.report(Outcome::Committed(desired, result));
+            term.report(Outcome::Committed(desired, projects, result));
         });
     }
 
-    fn on_committed(&mut self, desired: Desired, result: Result<(), store::Error>) -> anyhow::Result<()> {
+    fn on_committed(
+        &mut self,
+        desired: Desired,
+        projects: Projects,
+        result: Result<(), store::Error>,
+    ) -> anyhow::Result<()> {
         self.is_committing = false;
         let result = match result {
             Ok(()) => {
+                self.projects = projects;
                 self.adopt(desired);
                 Ok(())
             }

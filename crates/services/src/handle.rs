@@ -5,6 +5,7 @@ use std::sync::Arc;
 use proffer_client::Handle;
 use proffer_deployments::{Actual, Desired, InstanceId, TaskId};
 use proffer_marathon::{PathId, Service, Version};
+use proffer_projects::Projects;
 use proffer_types::checks::CheckResult;
 use proffer_types::{AgentId, CellTag};
 use tokio::sync::{Notify, broadcast, mpsc, oneshot, watch};
@@ -20,7 +21,8 @@ pub(crate) type Checks = imbl::OrdMap<TaskId, Arc<[CheckResult]>>;
 /// Tells the author of a change how its commit ended.
 pub(crate) type Reply = Box<dyn FnOnce(Result<(), Error>) + Send>;
 /// Computes what to store, if anything, from the current state and the time.
-pub(crate) type Change<S = View, N = Desired> = Box<dyn FnOnce(&S, u64) -> (Option<N>, Reply) + Send>;
+pub(crate) type Change<S = View, N = (Desired, Projects)> =
+    Box<dyn FnOnce(&S, u64) -> (Option<N>, Reply) + Send>;
 type Receipt<T> = oneshot::Receiver<Result<T, Error>>;
 
 /// Wraps a change for the loop that owns the state. Its result arrives after the commit.
@@ -57,6 +59,15 @@ pub enum Error {
     UpgradeUnfinished(&'static str),
 }
 
+impl From<store::Error> for Error {
+    fn from(error: store::Error) -> Self {
+        match error {
+            store::Error::Lost(_) => Self::NotActive,
+            other => Self::Storage(other.to_string()),
+        }
+    }
+}
+
 /// The state of all services at one moment.
 #[derive(Clone, Debug)]
 pub struct View {
@@ -69,6 +80,7 @@ pub struct View {
     pub secured: bool,
     /// When this instance became active.
     pub active_since_ms: u64,
+    pub(crate) projects: Projects,
     pub(crate) cell: CellTag,
     pub(crate) checks: Checks,
 }
@@ -96,7 +108,9 @@ pub struct Services {
     pub(crate) handle: Handle,
     pub(crate) packages: Packages,
     pub(crate) jobs: crate::jobs::Client,
-    pub(crate) rollouts: crate::api::rollouts::Rollouts,
+    pub(crate) identities: Arc<store::projects::Identities>,
+    /// Signals a new revision of a project.
+    pub(crate) submitted: Arc<Notify>,
 }
 
 impl Services {
@@ -114,6 +128,30 @@ impl Services {
         &self,
         change: impl FnOnce(&View, u64) -> Result<(Desired, T), E> + Send + 'static,
     ) -> Result<Result<T, E>, Error> {
+        self.change_all(|view, now| {
+            change(view, now).map(|(new, value)| ((new, view.projects.clone()), value))
+        })
+        .await
+    }
+
+    pub(crate) async fn change_projects<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut Projects, &View, u64) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        let changed = self.change_all(|view, now| {
+            let mut projects = view.projects.clone();
+            let value = change(&mut projects, view, now);
+            Ok::<_, std::convert::Infallible>(((view.desired.clone(), projects), value))
+        });
+        let Ok(value) = changed.await?;
+        Ok(value)
+    }
+
+    /// Changes services and projects in one commit.
+    pub(crate) async fn change_all<T: Send + 'static, E: Send + 'static>(
+        &self,
+        change: impl FnOnce(&View, u64) -> Result<((Desired, Projects), T), E> + Send + 'static,
+    ) -> Result<Result<T, E>, Error> {
         let (run, receiver) = deferred(|view, now| change(view, now).map(|(new, value)| (Some(new), value)));
         self.changes.send(run).await.map_err(|_| Error::NotActive)?;
         receiver.await.map_err(|_| Error::NotActive)?
@@ -125,10 +163,7 @@ impl Services {
     /// They could not be read.
     pub async fn versions(&self, id: &PathId) -> Result<Vec<Arc<Service>>, Error> {
         let Some(current) = self.view().desired.tree().get(id).cloned() else { return Ok(Vec::new()) };
-        let mut versions = store::services::history(&self.handle, id).await.map_err(|error| match error {
-            store::Error::Lost(_) => Error::NotActive,
-            other => Error::Storage(other.to_string()),
-        })?;
+        let mut versions = store::services::history(&self.handle, id).await?;
         // A change may have been committed since the view was read.
         versions.retain(|earlier| earlier.version < current.version);
         versions.push(current);

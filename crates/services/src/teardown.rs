@@ -5,7 +5,7 @@ use proffer_marathon::Options;
 use proffer_types::framework::SERVICES_TEARDOWN_KEY as KEY;
 use tracing::warn;
 
-use crate::store::{Error, Store, decode, services};
+use crate::store::{Error, Store, decode, projects, services};
 use crate::{jobs, now_ms, packages};
 
 /// Suspends everything if there was a teardown. This must precede all launches of a term. The key is deleted last, so a
@@ -33,6 +33,8 @@ async fn suspend(store: &Store, options: &Options) -> Result<(), Error> {
     let desired = services::load(store, options.clone()).await?;
     packages::teardown::suspend(store, now_ms()).await?;
     jobs::suspend(store, now_ms()).await?;
-    crate::api::rollouts::abandon(store).await?;
-    services::commit(store, &desired, &desired.suspend_all(), false).await
+    // Without their revisions, the projects start nothing afterwards.
+    let revisions = projects::load_revisions(store).await?;
+    projects::commit(store, (&desired, &revisions), (&desired.suspend_all(), &Default::default()), false)
+        .await
 }

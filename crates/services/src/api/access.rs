@@ -61,6 +61,10 @@ impl Access {
         in_role(role, |object| self.rights.allow(Action::Launch, object))
     }
 
+    pub(super) fn changes_project(&self, group: &PathId) -> bool {
+        self.changes(group.top().name())
+    }
+
     /// Whether it has a grant on the edge proxy, or on the public agents as a whole.
     pub(super) fn publishes_low_ports(&self) -> bool {
         self.changes(Role::public().as_str()) || self.changes(proffer_types::team::EDGE_ROLE)

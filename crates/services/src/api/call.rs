@@ -42,6 +42,8 @@ pub(super) struct Call {
     pub access: Access,
     pub incoming: Incoming,
     pub now: u64,
+    /// Set if the daemon makes this call for a project.
+    pub guard: Option<super::steps::Guard>,
     path: String,
     query: Vec<(String, String)>,
 }
@@ -53,6 +55,7 @@ impl Call {
             services,
             access: Access::new(sight.caller().clone(), sight.rights().clone()),
             now: crate::now_ms(),
+            guard: None,
             path: percent_decode_str(&incoming.request.path).decode_utf8_lossy().into_owned(),
             query: form_urlencoded::parse(incoming.request.query.as_bytes()).into_owned().collect(),
             incoming,

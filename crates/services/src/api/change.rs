@@ -9,6 +9,7 @@ use proffer_deployments::{Deployment, Desired, Refusal, Request, can_ever_fit};
 use proffer_marathon::preview::{Field, difference};
 use proffer_marathon::status::Changed;
 use proffer_marathon::{Edit, Options, PathId, Service, Spec, Tree, Warning};
+use proffer_projects::Write;
 use serde_json::json;
 
 use super::access::Access;
@@ -137,7 +138,7 @@ impl Outcome {
         ))
     }
 
-    pub(super) fn record(self) -> Changed {
+    pub(super) fn record(&self) -> Changed {
         let created = self.named.iter().filter(|id| self.old.get(id).is_none());
         let fields = self.deployment.changes.keys().filter_map(|id| {
             let all = difference(&self.old.get(id)?.spec.to_json(), &self.new.get(id)?.spec.to_json());
@@ -150,8 +151,8 @@ impl Outcome {
             services: self.named.iter().map(PathId::to_string).collect(),
             created: created.map(PathId::to_string).collect(),
             skipped: self.skipped.iter().map(PathId::to_string).collect(),
-            kept_volumes: self.kept_volumes,
-            warnings: self.warnings,
+            kept_volumes: self.kept_volumes.clone(),
+            warnings: self.warnings.clone(),
         }
     }
 }
@@ -217,20 +218,25 @@ fn dependents(old: &Tree, new: &Tree, access: &Access) -> Vec<String> {
 /// Why a service would stop on an agent that cannot start its successor.
 fn stranded(view: &View, tree: &Tree, in_project: bool) -> Option<String> {
     tree.changed_since(view.desired.tree()).iter().find_map(|id| {
-let (old, new) = (view.desired.tree().get(id)?, tree.get(id).filter(|it| it.spec.settings().project.is_some() == in_project)?);
-let restarts = old.last_config_change_at != new.last_config_change_at && new.spec.instances() > 0;
-let mut agents = super::rollouts::running(view, old).filter_map(|it| view.actual.agent(it.agent));
-let host = &agents.find(|it| it.draining || it.closed).filter(|_| restarts && old.spec.has_own_data() && new.spec.has_own_data())?.host;
-Some(format!("{id} would stop and not start again, because its data is on {host}, which takes no tasks: end its maintenance, or run `proffer volume move`")) })
+        let old = view.desired.tree().get(id)?;
+        let new = tree.get(id).filter(|it| it.spec.settings().project.is_some() == in_project)?;
+        let restarts = old.last_config_change_at != new.last_config_change_at && new.spec.instances() > 0;
+        let stays = restarts && old.spec.has_own_data() && new.spec.has_own_data();
+        let mut agents = view.actual.running(old).filter_map(|it| view.actual.agent(it.agent));
+        let host = &agents.find(|it| stays && (it.draining || it.closed))?.host;
+        Some(format!(
+            "{id} would stop and not start again, because its data is on {host}, which takes no tasks: \
+             end its maintenance, or run `proffer volume move`"
+        ))
+    })
 }
 
 /// Whether the deployment of a service is unlikely to succeed, so that a correction need not wait for it.
 fn is_failing(view: &View, id: &PathId, now: u64) -> bool {
     const UNREADY_MS: u64 = 10_000;
     let Some(service) = view.desired.tree().get(id) else { return false };
-    let mut unready = super::rollouts::running(view, service)
-        .filter(|it| !it.serves(&service.spec))
-        .flat_map(|it| &it.tasks);
+    let mut unready =
+        view.actual.running(service).filter(|it| !it.serves(&service.spec)).flat_map(|it| &it.tasks);
     view.desired.is_failing(id)
         || unfit(view, &service.spec).is_some()
         || (view.desired.is_incomplete(id)
@@ -330,7 +336,9 @@ impl Call {
         let (is_dry_run, expected) = (self.is_dry_run(), self.parameter("expect").map(str::to_owned));
         // Marathon's clients expect a conflict.
         let corrects = self.segments().starts_with(&["proffer"]);
+        let (guard, access) = (self.guard.clone(), self.access.clone());
         let compute = move |view: &View, now: u64| {
+            guard.iter().try_for_each(|it| it.check(view))?;
             // A dry run reports a lock together with the changes, instead of failing.
             let (desired, deployment, named, mut warnings) =
                 submit(view, now, force || is_dry_run || corrects)?;
@@ -367,7 +375,7 @@ impl Call {
             warnings.extend(
                 failing.iter().map(|id| format!("deployment {id} is failing, so this change replaces it")),
             );
-            let outcome = Outcome {
+            let mut outcome = Outcome {
                 deployment,
                 old,
                 new,
@@ -379,12 +387,19 @@ impl Call {
                 needs_force,
             };
             expected.map_or(Ok(()), |expected| dry_run::check(&expected, &outcome))?;
-            Ok::<_, Fault>((desired, outcome))
+            let Outcome { new: after, deployment, named, .. } = &outcome;
+            let write = Write { before: &view.desired, after, deployment, named };
+            let mut projects = view.projects.clone();
+            match guard {
+                Some(guard) => projects.record_step(&guard.step, &write, outcome.record()),
+                None => outcome.warnings.extend(projects.overrule(&write, |it| access.changes_project(it))),
+            }
+            Ok::<_, Fault>(((desired, projects), outcome))
         };
         if is_dry_run {
             return Ok(compute(&self.view, self.now)?.1);
         }
-        let outcome = self.services.change(compute).await??;
+        let outcome = self.services.change_all(compute).await??;
         events::announce(self, &outcome);
         Ok(outcome)
     }
@@ -446,9 +461,10 @@ mod tests {
 
     /// Deploys an app for each team, service port and list of host names. Returns the last change.
     fn deploy(apps: &[(&str, u16, &str)]) -> Target {
-        let (edge, framework, secured, active_since_ms, cell, checks) = Default::default();
+        let (projects, edge, framework, secured, active_since_ms, cell, checks) = Default::default();
         let (desired, actual) = (Desired::new(Options::default()), proffer_deployments::Actual::new(1));
-        let mut view = View { desired, actual, edge, framework, secured, active_since_ms, cell, checks };
+        let mut view =
+            View { desired, actual, projects, edge, framework, secured, active_since_ms, cell, checks };
         let (access, mut last) = (Access::new(Caller::default(), Rights::Open), None);
         for (now, (team, port, hosts)) in (1..).zip(apps) {
             let app = json!({

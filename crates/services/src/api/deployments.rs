@@ -56,7 +56,7 @@ pub(super) async fn route_progress(call: &Call, path: &[&str]) -> Reply {
                 services: deployment.changes.keys().map(PathId::to_string).collect(),
                 ..Changed::default()
             };
-            ok(&cancel(call, deployment).await?.map_or_else(stopped, Outcome::record))
+            ok(&cancel(call, deployment).await?.map_or_else(stopped, |it| it.record()))
         }
         ("POST", [id, verb @ ("promote" | "pause" | "resume")]) => {
             let deployment = find(call, id)?;

@@ -104,7 +104,36 @@ impl<'a> JobCall<'a> {
             access.require(entry.role().as_str())?;
             edit(jobs, entry, &access, now).map(|new| (Some(new.clone()), new))
         };
-        self.call.services.jobs.change(id, change).await?
+        self.change(id, change).await
+    }
+
+    async fn change<T: Send + 'static>(
+        &self,
+        id: &str,
+        change: impl FnOnce(&Jobs, u64) -> Result<(Option<Entry>, T), Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let guard = self.call.guard.clone();
+        let guarded = move |jobs: &Jobs, now| {
+            guard.iter().try_for_each(|it| it.check_jobs(jobs))?;
+            change(jobs, now)
+        };
+        self.call.services.jobs.change(id, guarded).await?
+    }
+
+    /// Ends the project's revision that could undo a user's change, unless that is refused. Returns a warning.
+    async fn overrule<T>(
+        &self,
+        id: &str,
+        change: impl FnOnce(&Jobs, u64) -> Result<T, Fault>,
+    ) -> Result<Option<String>, Fault> {
+        let Call { services, access, guard, .. } = self.call;
+        let project = services.view().projects.of_job(id);
+        if guard.is_some() || project.is_none_or(|it| !access.changes_project(&it)) {
+            return Ok(None);
+        }
+        change(&services.jobs.snapshot().jobs, self.call.now)?;
+        let (id, author) = (id.to_owned(), access.author());
+        Ok(services.change_projects(move |all, _, _| all.overrule_job(&id, &author)).await?)
     }
 
     /// Gives a job its role, if the caller may define it there.
@@ -204,7 +233,7 @@ impl<'a> JobCall<'a> {
         // Not from the view, which may be older than a `cluster set` that has just returned.
         let defaults = Box::pin(crate::observe::defaults(&self.call.services.jobs.admin)).await;
         let definition = self.authorize(job, mode, defaults.map_err(|error| Fault::new(503, error))?)?;
-        let warnings = self.check_references(&definition).await?;
+        let mut warnings = self.check_references(&definition).await?;
         let admin = self.call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE);
         require_upgraded(&admin.masters().await.unwrap_or_default())?;
         let change = move |jobs: &Jobs, now| {
@@ -216,9 +245,11 @@ impl<'a> JobCall<'a> {
                 find(jobs, &access, id)?;
             }
             let new = jobs.define(definition, schedules, now)?;
-            Ok((Some(new.clone()), (new, old.is_none(), warnings)))
+            Ok((Some(new.clone()), (new, old.is_none())))
         };
-        self.call.services.jobs.change(&id, change).await?
+        warnings.extend(self.overrule(&id, change.clone()).await?);
+        let (entry, is_new) = self.change(&id, change).await?;
+        Ok((entry, is_new, warnings))
     }
 
     pub(super) async fn remove(&self, id: &str, stops_runs: bool) -> Result<Entry, Fault> {
@@ -229,7 +260,8 @@ impl<'a> JobCall<'a> {
             jobs.check_removal(entry, stops_runs)?;
             Ok((None, entry.clone()))
         };
-        self.call.services.jobs.change(id, change).await?
+        self.overrule(id, change.clone()).await?;
+        self.change(id, change).await
     }
 
     pub(super) async fn start(&self, id: &str) -> Result<Arc<Run>, Fault> {

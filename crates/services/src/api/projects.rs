@@ -27,12 +27,12 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     call.access.require(role.as_str())?;
     match (call.method(), verb.as_slice()) {
         ("GET", ["survey"]) => {
-            let rollout = call.services.rollouts.get(&group).unwrap_or_default();
+            let rollout = call.view.projects.get(&group).map(|it| it.status.clone()).unwrap_or_default();
             let survey =
                 Project { group: &group, desired: &call.view.desired, actual: &observe(call).await?.0 }
                     .survey();
             ok(&Survey {
-                identity: call.services.rollouts.lock().await.identities.get(&group).cloned(),
+                identity: call.services.identities.get(&group).await,
                 denies_low_ports: !call.access.publishes_low_ports(),
                 ended_rollout: rollout.id - u64::from(rollout.is_active()),
                 ..survey
@@ -40,9 +40,9 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         }
         ("POST", ["identity"]) => {
             let identity = serde_json::from_value(call.body()?).map_err(|error| Fault::new(400, error))?;
-            ok(&call.services.rollouts.lock().await.identify(group, identity).await?)
+            ok(&call.services.identities.put(group, identity).await.map_err(crate::Error::from)?)
         }
-        ("POST", ["rollout"]) => super::rollouts::submit(call, group, &role).await,
+        ("POST", ["rollout"]) => super::rollouts::submit(call, group).await,
         ("POST", ["image"]) => image(call, &group, &role).await,
         ("POST", ["storage"]) => storage(call, group, &role).await,
         _ => Err(call.no_route()),
@@ -63,7 +63,8 @@ pub(super) fn spec_of(job: &proffer_jobs::Entry) -> Option<&Spec> {
 fn overview(call: &Call, group: &PathId, role: &Role) -> Reply {
     let (view, all_jobs) = (&call.view, JobCall::new(call));
     let is_own = |spec: &Spec| project_of(spec).as_ref() == Some(group) && call.access.sees(spec.role());
-    let rollout = call.services.rollouts.get(group).filter(|_| call.access.sees(role.as_str()));
+    let rollout =
+        view.projects.get(group).filter(|_| call.access.sees(role.as_str())).map(|it| it.status.clone());
     let (mut all, mut specs) = (Overview { rollout, ..Overview::default() }, Vec::new());
     for (job, spec) in all_jobs.visible().filter_map(|job| Some((job, spec_of(job).filter(|it| is_own(it))?)))
     {
@@ -82,8 +83,7 @@ fn overview(call: &Call, group: &PathId, role: &Role) -> Reply {
 }
 
 fn loopback_ports(view: &crate::View, service: &proffer_marathon::Service) -> Vec<PortStatus> {
-    let hosts = super::rollouts::running(view, service)
-        .filter_map(|it| Some(view.actual.agent(it.agent)?.host.clone()));
+    let hosts = view.actual.running(service).filter_map(|it| Some(view.actual.agent(it.agent)?.host.clone()));
     let hosts = std::collections::BTreeSet::from_iter(hosts);
     let status = |&(port, container_port): &(proffer_marathon::FixedPort, u16)| PortStatus {
         service: service.id().to_string(),
@@ -232,7 +232,7 @@ async fn check_limit(call: &Call, role: &Role, apps: &[Spec], bytes: u64) -> Res
     let (mut before, mut after) = (Quantities::default(), Quantities::default());
     for spec in apps.iter().filter(|spec| spec.has_own_data()) {
         let Some(old) = call.view.desired.tree().get(spec.id()) else { continue };
-        let count = super::rollouts::running(&call.view, old).count() as u64;
+        let count = call.view.actual.running(old).count() as u64;
         before = before.saturating_add(&amounts(&old.spec, count));
         after = after.saturating_add(&amounts(spec, count.min(spec.instances().into())));
     }

@@ -19,17 +19,20 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) async fn remove(call: &Call, group: PathId) -> Result<Outcome, Fault> {
     let takes_networks = call.flag("networks", false)?;
-    // No step of a rollout may come between the removal of the services and that of the rollout.
-    let mut rollouts = call.services.rollouts.lock().await;
-    let jobs = JobCall::new(call);
     let mut outcome = super::groups::remove(call, group.clone()).await?;
+    // The removal has ended the projects' revisions, but one of them may just have defined a job.
+    call.services.jobs.flush().await?;
+    let jobs = JobCall::new(call);
     let is_inside = |spec| project_of(spec).is_some_and(|it| it == group || it.is_child_of(&group));
     let ids = jobs.visible().filter(|job| spec_of(job).is_some_and(is_inside)).map(|job| job.id());
     if call.is_dry_run() {
         outcome.warnings.extend(ids.map(|id| format!("the job {id} is stopped and removed too")));
         return Ok(outcome);
     }
-    rollouts.forget(&group, &call.access).await?;
+    let (removed, access) = (group.clone(), call.access.clone());
+    call.services
+        .change_projects(move |all, _, _| all.forget(&removed, |it| access.changes_project(it)))
+        .await?;
     for id in ids {
         let failure = jobs.remove(id, true).await.err();
         outcome.warnings.extend(failure.map(|fault| format!("job {id} is kept: {}", fault.text())));

@@ -5,7 +5,6 @@ use proffer_marathon::status::Resumed;
 use proffer_types::Action;
 
 use super::call::Call;
-use super::change::Outcome;
 use super::fault::{Reply, ok};
 
 pub(super) async fn route(call: &Call) -> Reply {
@@ -22,7 +21,7 @@ pub(super) async fn route(call: &Call) -> Reply {
             }
             Ok(desired.submit(edit.finish()?, request)?)
         });
-        match outcome.await.map(Outcome::record) {
+        match outcome.await.map(|it| it.record()) {
             Ok(changed) => {
                 deployments.extend(changed.deployment);
                 services.extend(changed.services);

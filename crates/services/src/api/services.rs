@@ -6,7 +6,7 @@ use std::sync::Arc;
 use proffer_deployments::summary;
 use proffer_marathon::preview::difference;
 use proffer_marathon::status::VersionInfo;
-use proffer_marathon::{PathId, Service, parse_document};
+use proffer_marathon::{Document, PathId, Service, Warning, parse_document};
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind, parse_version, split_verb};
@@ -81,12 +81,22 @@ fn list(call: &Call) -> Reply {
 }
 
 async fn add(call: &Call) -> Result<Outcome, Fault> {
-    let (mut document, warnings) = parse_document(&call.body()?)?;
+    let (document, warnings) = parse_document(&call.body()?)?;
+    let removed =
+        call.parameters("remove").map(|id| super::call::path_id(&[id])).collect::<Result<_, _>>()?;
+    put(call, document, warnings, removed).await
+}
+
+/// Creates or replaces services, and removes others in the same deployment.
+pub(super) async fn put(
+    call: &Call,
+    mut document: Document,
+    warnings: Vec<Warning>,
+    removed: Vec<PathId>,
+) -> Result<Outcome, Fault> {
     // As `docker compose up` starts the containers that have exited.
     let ids = document.services.iter().map(|spec| spec.id());
     let exited = Vec::from_iter(ids.filter(|id| call.view.desired.exited(id) != (0, 0)).cloned());
-    let removed =
-        call.parameters("remove").map(|id| super::call::path_id(&[id])).collect::<Result<Vec<_>, _>>()?;
     call.deploy_with_images(move |draft| {
         draft.warn(warnings);
         for id in &removed {

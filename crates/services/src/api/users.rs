@@ -65,13 +65,9 @@ fn users(
             of_runs.chain(super::projects::spec_of(job)).map(|it| user(format!("job {}", job.id()), it)),
         );
     }
-    all.extend(
-        call.services
-            .rollouts
-            .pending()
-            .iter()
-            .map(|it| user(format!("the rollout of {}", it.id().parent()), it)),
-    );
+    for (group, revision) in call.view.projects.all() {
+        all.extend(revision.pending().map(|it| user(format!("the rollout of {group}"), it)));
+    }
     for it in call.services.packages.snapshot().installations.values().filter(|it| !it.is_uninstalled()) {
         all.push((format!("package {}", it.name), it.role.clone(), of_package(it)));
     }

@@ -77,6 +77,11 @@ impl Client {
         receiver.await.map_err(|_| Error::NotActive)?
     }
 
+    /// Returns once the snapshot includes all earlier changes.
+    pub(crate) async fn flush(&self) -> Result<(), Error> {
+        self.change::<(), ()>("", |_, _| Err(())).await.map(drop)
+    }
+
     fn send(&self, message: Message) {
         // If the engine has stopped, the term is about to end.
         drop(self.messages.send(message));

@@ -2,23 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use proffer_deployments::Desired;
 use proffer_marathon::PathId;
+use proffer_marathon::project::Identity;
+use proffer_projects::Projects;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Mutex;
 
-use super::{Error, Store, decode, encode, record, unreadable};
+use super::{Error, Store, decode, encode, record, services, unreadable};
 
-pub(crate) const ROLLOUT: &str = "rollout/";
-pub(crate) const IDENTITY: &str = "project/";
+const ROLLOUT: &str = "rollout/";
+const IDENTITY: &str = "project/";
 
 fn team(group: &PathId) -> &str {
     group.segments().next().unwrap_or_default()
 }
 
-pub(crate) async fn load<T: DeserializeOwned>(
-    store: &Store,
-    prefix: &str,
-) -> Result<BTreeMap<PathId, T>, Error> {
+async fn load<T: DeserializeOwned>(store: &Store, prefix: &str) -> Result<BTreeMap<PathId, T>, Error> {
     let read = |(key, packed): (String, Vec<u8>)| {
         let group: PathId = key[prefix.len()..].parse().map_err(|why: String| unreadable(&key, why))?;
         store.ledger().set(key.clone(), team(&group), packed.len());
@@ -27,15 +28,59 @@ pub(crate) async fn load<T: DeserializeOwned>(
     record::join(store.backend.get_state(prefix).await?).into_iter().map(read).collect()
 }
 
-/// Replaces or deletes a record. Only a user's change `is_limited` to the team's share.
-pub(crate) async fn put<T: Serialize>(
+/// The key and the packed value of a record. No value deletes it.
+fn entry(prefix: &str, group: &PathId, value: Option<&impl Serialize>) -> (String, Vec<u8>) {
+    (
+        format!("{prefix}{}", &group.as_str()[1..]),
+        value.map(|it| record::pack(&encode(it))).unwrap_or_default(),
+    )
+}
+
+pub(crate) async fn load_revisions(store: &Store) -> Result<Projects, Error> {
+    load(store, ROLLOUT).await.map(Projects::load)
+}
+
+/// Replaces the stored services and revisions atomically. A revision's progress may exceed its team's share.
+pub(crate) async fn commit(
     store: &Store,
-    prefix: &str,
-    group: &PathId,
-    value: Option<&T>,
-    is_limited: bool,
+    old: (&Desired, &Projects),
+    new: (&Desired, &Projects),
+    is_by_user: bool,
 ) -> Result<(), Error> {
-    let (mut batch, packed) = (store.batch(), value.map(|it| record::pack(&encode(it))).unwrap_or_default());
-    batch.set_all(team(group), [(format!("{prefix}{}", &group.as_str()[1..]), packed)], is_limited)?;
+    let mut batch = services::changes(store, old.0, new.0, is_by_user)?;
+    for (group, revision) in new.1.writes_since(old.1) {
+        let is_new =
+            revision.is_some_and(|new| old.1.get(group).is_none_or(|it| it.status.id != new.status.id));
+        batch.set_all(team(group), [entry(ROLLOUT, group, revision)], is_new)?;
+    }
     batch.commit().await
+}
+
+#[derive(Debug)]
+pub(crate) struct Identities {
+    store: Store,
+    all: Mutex<BTreeMap<PathId, Identity>>,
+}
+
+impl Identities {
+    pub(crate) async fn load(store: &Store) -> Result<Self, Error> {
+        Ok(Self { store: store.clone(), all: Mutex::new(load(store, IDENTITY).await?) })
+    }
+
+    pub(crate) async fn get(&self, group: &PathId) -> Option<Identity> {
+        self.all.lock().await.get(group).cloned()
+    }
+
+    /// Stores a project's name, and adds to its secrets.
+    pub(crate) async fn put(&self, group: PathId, mut identity: Identity) -> Result<(), Error> {
+        let mut all = self.all.lock().await;
+        identity.secrets.extend(all.get(&group).iter().flat_map(|it| it.secrets.clone()));
+        if all.get(&group) != Some(&identity) {
+            let mut batch = self.store.batch();
+            batch.set_all(team(&group), [entry(IDENTITY, &group, Some(&identity))], true)?;
+            batch.commit().await?;
+            all.insert(group, identity);
+        }
+        Ok(())
+    }
 }

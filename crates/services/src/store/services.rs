@@ -53,13 +53,23 @@ pub(crate) async fn load(store: &Store<impl Backend>, options: Options) -> Resul
     Desired::load(Tree::from_parts(services, groups), options, others).map_err(|why| unreadable(STATE, why))
 }
 
-/// Replaces the stored state `old` by `new`, atomically. The planner's own changes may exceed a team's share.
+#[cfg(test)]
 pub(crate) async fn commit(
     store: &Store<impl Backend>,
     old: &Desired,
     new: &Desired,
     is_by_user: bool,
 ) -> Result<(), Error> {
+    changes(store, old, new, is_by_user)?.commit().await
+}
+
+/// The batch that replaces the stored state `old` by `new`. The planner's own changes may exceed a team's share.
+pub(super) fn changes<'a, B: Backend>(
+    store: &'a Store<B>,
+    old: &Desired,
+    new: &Desired,
+    is_by_user: bool,
+) -> Result<Batch<'a, B>, Error> {
     let (mut batch, mut authors) = (store.batch(), BTreeSet::new());
     let before = batch.used.clone();
     let mut records = new.writes_since(old);
@@ -95,7 +105,7 @@ pub(crate) async fn commit(
         batch.set(key.clone(), team_of_key(&key), &value.as_deref().map(record::pack).unwrap_or_default());
     }
     authors.iter().try_for_each(|team| batch.used.check(&before, team))?;
-    batch.commit().await
+    Ok(batch)
 }
 
 /// Adds the replaced version of a service to its history, and deletes the versions that are no longer kept.

@@ -71,6 +71,15 @@ impl Actual {
         Self { entropy: scramble(seed), ..Self::default() }
     }
 
+    /// The running instances of a service's current configuration.
+    pub fn running<'a>(
+        &'a self,
+        service: &'a proffer_marathon::Service,
+    ) -> impl Iterator<Item = &'a Arc<Instance>> {
+        self.instances(service.id())
+            .filter(|it| it.id.config() == service.last_config_change_at && it.state() == State::Running)
+    }
+
     /// The services that wait for offers.
     pub fn waiting_services(&self) -> impl Iterator<Item = &PathId> {
         self.waiting.keys().map(|(id, _)| id)

@@ -10,6 +10,17 @@ use proffer_types::Role;
 use crate::mounts::{Group, written};
 use crate::{Actual, Agent, AgentId, Desired, Pools, VolumeState};
 
+impl Desired {
+    fn first_number(&self, id: &PathId) -> u16 {
+        self.residency(id).order.first().copied().unwrap_or(0)
+    }
+
+    /// The full names of the volumes that a service's first instance writes to.
+    pub fn written_volumes(&self, spec: &Spec) -> impl Iterator<Item = String> {
+        written(spec, self.first_number(spec.id()))
+    }
+}
+
 /// A project in the cluster.
 pub struct Project<'a> {
     pub group: &'a PathId,
@@ -35,10 +46,6 @@ impl Project<'_> {
         self.desired.tree.services_in(self.group).map(|it| &it.spec).filter(|spec| self.owns(spec))
     }
 
-    fn first_number(&self, id: &PathId) -> u16 {
-        self.desired.residency(id).order.first().copied().unwrap_or(0)
-    }
-
     pub fn survey(&self) -> Survey {
         let mut survey = Survey::default();
         for volume in self.actual.cluster.volumes.values().filter(|it| it.state != VolumeState::Destroying) {
@@ -50,7 +57,7 @@ impl Project<'_> {
             if let Some(key) = self.desired.residency(&id).adopted.get(&volume.name) {
                 survey.adopted.insert(key.clone(), name.into());
             } else if !Claim::is_anonymous_name(name)
-                && number == self.first_number(&id)
+                && number == self.desired.first_number(&id)
                 && self.desired.tree.get(&id).is_none_or(|it| self.owns(&it.spec))
             {
                 survey.legacy.insert(
@@ -218,7 +225,7 @@ format!("no agent fits {} together with the mounted volumes. {why}. Lower the re
 
     /// The services that give up a volume to which another part begins to write.
     fn former_writers(&self, request: &StorageRequest, parts: &Group) -> BTreeSet<PathId> {
-        let writes = |spec: &Spec| BTreeSet::from_iter(written(spec, self.first_number(spec.id())));
+        let writes = |spec: &Spec| BTreeSet::from_iter(self.desired.written_volumes(spec));
         let mut taken = BTreeSet::new();
         for spec in parts.members() {
             let before = self.desired.tree.get(spec.id()).map(|it| &it.spec).filter(|it| it.instances() > 0);

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::workspace;
 
 /// Crates with a `clippy.toml` that bans the same by name.
-const CRATES: [&str; 10] = [
+const CRATES: [&str; 11] = [
     "crates/types",
     "crates/control-plane/registry",
     "crates/control-plane/allocator",
@@ -18,6 +18,7 @@ const CRATES: [&str; 10] = [
     "crates/workloads/deployments",
     "crates/workloads/jobs",
     "crates/workloads/packages",
+    "crates/workloads/projects",
 ];
 /// Code that only this check covers.
 const MODULES: [&str; 5] = [

@@ -1,0 +1,179 @@
+//! Performs the steps that [`proffer_projects::plan`] derives: one at a time for each project, and all projects concurrently.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use proffer_client::api::{Incoming, Request};
+use proffer_compose::{Placement, Project};
+use proffer_jobs::{Job, Jobs, Zones, parse_job};
+use proffer_marathon::{Document, PathId};
+use proffer_projects::{Action, Fact, Migration, Observed, Step, Work};
+use proffer_types::record::Rights;
+use proffer_types::{Caller, Sight};
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::call::Call;
+use super::fault::Fault;
+use super::jobs::{JobCall, Mode};
+use crate::{Services, View};
+
+const PERIOD: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// A step that is being performed. Each of its writes checks it inside the loop that owns the state.
+#[derive(Clone)]
+pub(super) struct Guard {
+    services: Services,
+    pub(super) step: Step,
+}
+
+impl Guard {
+    pub(super) fn check(&self, view: &View) -> Result<(), Fault> {
+        self.check_with(view, None)
+    }
+
+    pub(super) fn check_jobs(&self, jobs: &Jobs) -> Result<(), Fault> {
+        self.check_with(&self.services.view(), Some(jobs))
+    }
+
+    fn check_with(&self, view: &View, jobs: Option<&Jobs>) -> Result<(), Fault> {
+        let is_due = observe(&self.services, view, |it| {
+            self.step.is_due(&Observed { jobs: jobs.unwrap_or(it.jobs), ..it })
+        });
+        if is_due { Ok(()) } else { Err(Fault::new(503, "the project has changed")) }
+    }
+
+    async fn record(&self, fact: Fact) -> Result<(), Fault> {
+        let guard = self.clone();
+        self.services
+            .change_projects(move |all, view, _| {
+                guard.check(view).map(|()| all.record(&guard.step.group, fact))
+            })
+            .await?
+    }
+
+    /// The context of a write that the daemon makes for the revision's author.
+    fn call(&self) -> Call {
+        let Step { group, revision, action } = &self.step;
+        // The checks for outages would refuse a stop whose successor comes in a later step.
+        let force = revision.force || matches!(action, Action::Suspend(_) | Action::Remove(_));
+        let (pull, team) = (revision.request.pull, group.top());
+        let target = format!("/proffer/v1/services?force={force}&pull={pull}&role={}", team.name());
+        let (request, rights) = (Request::new("POST", &target), proffer_types::access::Rights::Open);
+        let (caller, client, prefix, host, https, leader) = Default::default();
+        let incoming = Incoming { request, caller, rights, client, prefix, host, https, leader };
+        let mut call =
+            Call::new(self.services.clone(), incoming, &Sight::new(Caller::default(), Rights::Open));
+        call.access.acts_for = Some(revision.status.author.clone());
+        call.guard = Some(self.clone());
+        call
+    }
+}
+
+fn observe<T>(services: &Services, view: &View, then: impl FnOnce(Observed<'_>) -> T) -> T {
+    let (View { projects, desired, actual, .. }, snapshot) = (view, services.jobs.snapshot());
+    let generation = services.handle.generation();
+    then(Observed { projects, desired, actual, jobs: &snapshot.jobs, tasks: &snapshot.tasks, generation })
+}
+
+pub(crate) async fn run(services: Services) -> Infallible {
+    let (mut workers, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    loop {
+        for (group, revision) in services.view().projects.all() {
+            if !revision.is_settled() && busy.insert(group.clone()) {
+                workers.push(Box::pin(settle(&services, group.clone())));
+            }
+        }
+        tokio::select! {
+            Some(group) = workers.next() => drop(busy.take(&group)),
+            () = services.submitted.notified() => {}
+        }
+    }
+}
+
+/// Returns the group once its project has nothing more to do.
+async fn settle(services: &Services, group: PathId) -> PathId {
+    let mut last_error = String::new();
+    while services.view().projects.get(&group).is_some_and(|it| !it.is_settled()) {
+        let Some(step) = observe(services, &services.view(), |it| proffer_projects::plan(&group, &it)) else {
+            sleep(PERIOD).await;
+            continue;
+        };
+        let is_fatal = step.revision.status.is_active() && !matches!(step.action, Action::Record(_));
+        let guard = Guard { services: services.clone(), step };
+        let result = match Box::pin(perform(&guard)).await {
+            Err(fault) if is_fatal && fault.0.status != 503 => guard.record(Fact::Failed(fault.text())).await,
+            other => other,
+        };
+        match result {
+            Ok(()) => {}
+            Err(fault) if fault.0.status == 503 => sleep(PERIOD).await,
+            Err(fault) => {
+                if std::mem::replace(&mut last_error, fault.text()) != last_error {
+                    warn!(project = %group, action = ?guard.step.action, error = last_error, "retrying a project's step");
+                }
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+    group
+}
+
+async fn perform(guard: &Guard) -> Result<(), Fault> {
+    let (call, step) = (guard.call(), &guard.step);
+    match (&step.action, step.revision.stage().map(|it| &it.work)) {
+        (Action::Record(fact), _) => guard.record(fact.clone()).await,
+        (Action::Suspend(_) | Action::Resume(..) | Action::Remove(_), _) => {
+            let step = step.clone();
+            let outcome = call.deploy(true, move |draft| {
+                step.resize(&mut draft.edit);
+                Ok(())
+            });
+            outcome.await.map(drop)
+        }
+        (Action::Deploy { remove }, Some(Work::Services(specs, warnings))) => {
+            let document = Document { services: specs.clone(), groups: Vec::new() };
+            super::services::put(&call, document, warnings.clone(), remove.clone()).await.map(drop)
+        }
+        (Action::DefineJob, Some(Work::Job(migration))) => {
+            let (job, schedules) = (placed(&call.view, step, migration)?, migration.schedules.clone());
+            let (entry, ..) = JobCall::new(&call).define(job, Some(schedules), Mode::Either).await?;
+            let misfit = proffer_jobs::fit_warning(&entry.record.definition, call.view.actual.cluster());
+            let last_run = entry.runs().map(|run| run.number).max().unwrap_or(0);
+            guard
+                .record(Fact::Defined {
+                    last_run,
+                    warning: misfit.map(|text| format!("{}: {text}", entry.id())),
+                })
+                .await
+        }
+        (Action::StartJob(id), _) => JobCall::new(&call).start(id).await.map(drop),
+        (Action::Deploy { .. } | Action::DefineJob, _) => {
+            unreachable!("the planner derives it from the stage")
+        }
+    }
+}
+
+/// The job with the constraint that takes it to the host directories of its services.
+fn placed(view: &View, Step { group, revision, .. }: &Step, migration: &Migration) -> Result<Job, Fault> {
+    let (request, index) = (&revision.request, revision.status.done);
+    let (proffer_compose::Step::Run(job), true) = (&request.steps[index], request.unplaced.contains(&index))
+    else {
+        return Ok(migration.definition.job.clone());
+    };
+    let project = Project { group: group.clone(), steps: request.steps.clone(), ..Project::default() };
+    let mut placement = Placement::of(&project)?.unwrap_or_default();
+    let members = view.desired.tree().services_in(group);
+    for service in members.filter(|it| it.spec.settings().project.as_deref() == Some(project.name())) {
+        let hosts =
+            view.actual.running(service).filter_map(|it| Some(view.actual.agent(it.agent)?.host.clone()));
+        placement.observe(service.spec.clone(), hosts.collect());
+    }
+    let site =
+        placement.site(index, index).map_err(|it| Fault::new(409, format!("{}; {}", it.cause, it.remedy)))?;
+    Ok(parse_job(&site.constrain(job), None, &Zones::none())?.job)
+}

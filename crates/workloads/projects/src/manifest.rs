@@ -1,0 +1,100 @@
+//! What a revision deploys, and in which order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proffer_jobs::{Definition, Schedule, Zones, parse_job};
+use proffer_marathon::project::{RolloutRequest, Step};
+use proffer_marathon::{Invalid, PathId, Spec, Warning, parse_document};
+use proffer_types::Role;
+use serde_json::json;
+
+/// Valid definitions, all in the project's group.
+#[derive(Debug, Default)]
+pub struct Manifest {
+    /// Each must be complete before the next begins.
+    pub stages: Vec<Stage>,
+    /// Every service that it deploys, suspends or removes.
+    pub(crate) services: BTreeSet<PathId>,
+}
+
+#[derive(Debug)]
+pub struct Stage {
+    pub work: Work,
+    /// The services that stop first, because this stage takes their volumes.
+    pub suspend: Vec<PathId>,
+    /// The services whose ports or host directories it takes.
+    pub remove: Vec<PathId>,
+}
+
+#[derive(Debug)]
+pub enum Work {
+    Services(Vec<Spec>, Vec<Warning>),
+    Job(Box<Migration>),
+}
+
+/// A job that runs once for each revision.
+#[derive(Debug)]
+pub struct Migration {
+    pub definition: Definition,
+    pub schedules: Vec<Schedule>,
+    pub(crate) may_fail: bool,
+}
+
+impl Work {
+    /// Its services, or its job in the form of a service.
+    pub fn specs(&self) -> &[Spec] {
+        match self {
+            Self::Services(specs, _) => specs,
+            Self::Job(job) => job.definition.meaning().map_or(&[], |(spec, _)| std::slice::from_ref(spec)),
+        }
+    }
+}
+
+impl Manifest {
+    /// # Errors
+    /// A definition is invalid, repeated or outside `group`.
+    pub fn parse(group: &PathId, request: &RolloutRequest) -> Result<Self, Invalid> {
+        let role = Role::new(group.top().name()).map_err(|why| Invalid::rule("/id", why.to_string()))?;
+        let mut manifest = Self::default();
+        for (index, step) in request.steps.iter().enumerate() {
+            let work = match step {
+                Step::Deploy(apps) => {
+                    let (document, warnings) = parse_document(&json!({"id": group, "apps": apps}))?;
+                    let mut ids = document.services.iter().map(Spec::id);
+                    if let Some(id) = ids.find(|id| !manifest.services.insert((*id).clone())) {
+                        return Err(Invalid::rule("/id", format!("{id} is defined twice")));
+                    }
+                    Work::Services(document.services, warnings)
+                }
+                Step::Run(job) => {
+                    let parsed = parse_job(job, None, &Zones::none())?;
+                    let definition = Definition::new(parsed.job, role.clone());
+                    definition.meaning().map_err(Clone::clone)?;
+                    let may_fail = request.optional.contains(&index);
+                    Work::Job(Box::new(Migration { definition, schedules: parsed.schedules, may_fail }))
+                }
+            };
+            let due = |all: &BTreeMap<PathId, usize>| {
+                all.iter().filter(|(_, step)| **step == index).map(|(id, _)| id.clone()).collect()
+            };
+            manifest.stages.push(Stage {
+                work,
+                suspend: due(&request.suspend),
+                remove: due(&request.remove),
+            });
+        }
+        manifest.services.extend(request.suspend.keys().chain(request.remove.keys()).cloned());
+        let defined = manifest.stages.iter().flat_map(|it| it.work.specs()).map(Spec::id);
+        if let Some(id) = defined.chain(&manifest.services).find(|id| id.parent() != *group) {
+            return Err(Invalid::rule("/id", format!("{id} must be in the group {group}")));
+        }
+        Ok(manifest)
+    }
+
+    pub fn migrations(&self) -> impl Iterator<Item = &Migration> {
+        self.stages.iter().filter_map(|stage| match &stage.work {
+            Work::Job(job) => Some(&**job),
+            Work::Services(..) => None,
+        })
+    }
+}

@@ -1,0 +1,153 @@
+//! Random histories of releases, renames, updates, cancellations, removals, failovers and restores. They also fall between
+//! the planning of a step and its writes. `PROFFER_PROJECT_SEEDS=0..1000` selects other histories.
+//!
+//! 1. The daemon deploys only the newest accepted write, so a removed project stays removed.
+//! 2. A migration runs at most once, and its services are deployed only after it has succeeded.
+//! 3. Migrations never overlap, the volume never has two writers, and it is never deleted. The model checks these.
+//! 4. No service is left stopped.
+//! 5. After any history, a working release is deployed completely.
+
+use std::collections::BTreeSet;
+
+use super::model::{Model, app, cmd, deploy, id, migrate, shop, spec};
+
+struct History {
+    model: Model,
+    random: u64,
+    /// The number of the newest accepted write. Every command of a release ends with it.
+    newest: usize,
+    /// Whether that is a release with a migration.
+    migrates: bool,
+    log: Vec<String>,
+}
+
+impl Drop for History {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}\n{:?}", self.log.join("\n"), self.model.status());
+        }
+    }
+}
+
+impl History {
+    fn below(&mut self, bound: usize) -> usize {
+        self.random =
+            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) as usize % bound
+    }
+
+    fn accept(&mut self, what: &str) {
+        self.newest += 1;
+        self.log.push(format!("{}: {what}, at {} with {:?}", self.newest, self.model.census(), self.sizes()));
+    }
+
+    fn sizes(&self) -> Vec<(String, u32)> {
+        let all = self.model.desired.tree().services().values();
+        all.map(|it| (it.id().name().into(), it.spec.instances())).collect()
+    }
+
+    /// Returns the name of its database.
+    fn release(&mut self, may_fail: bool) -> &'static str {
+        let (db, job) = (["db1", "db2", "db3"][self.below(3)], ["migrate", "upgrade"][self.below(2)]);
+        let cmds = [(); 3].map(|()| {
+            format!("{}-{}", if may_fail && self.below(5) == 0 { "bad" } else { "good" }, self.newest + 1)
+        });
+        let mut steps = vec![deploy(db, &cmds[0]), deploy("web", &cmds[2])];
+        let (position, replaces) = (self.below(3), self.below(3) == 0);
+        self.migrates = position < 2;
+        if self.migrates {
+            steps.insert(position, migrate(job, &cmds[1]));
+        }
+        self.accept(&format!("release {db} {cmds:?}, {job} at {position}, replaces {replaces}"));
+        self.model.add(steps, replaces);
+        db
+    }
+
+    fn act_as_user(&mut self) {
+        let name = ["db1", "db2", "db3", "web"][self.below(4)];
+        match self.below(10) {
+            0 | 1 => {
+                self.accept("update");
+                self.model.put(spec(&app("web", "manual")));
+            }
+            2 if self.model.desired.tree().group(&shop()).is_some() => {
+                self.accept("remove");
+                self.model.remove_group();
+            }
+            3 if self.model.projects.of_job("shop.migrate").is_some() => {
+                self.accept("remove the job");
+                self.model.remove_job("shop.migrate");
+            }
+            4 => {
+                self.accept("restore");
+                self.model.generation += 1;
+            }
+            5..=7 if self.model.desired.is_failing(&id(name)) => {
+                self.log.push(format!("cancel {name}"));
+                self.model.cancel(name);
+            }
+            _ => _ = self.release(true),
+        }
+    }
+
+    fn definitions(&self) -> BTreeSet<(String, String)> {
+        let all =
+            self.model.desired.tree().services().values().map(|it| &it.spec).chain(self.model.jobs.specs());
+        all.map(|it| (it.id().name().into(), cmd(it).into())).collect()
+    }
+
+    fn run_project(&mut self) {
+        let before = self.definitions();
+        self.model.run_project();
+        for (name, cmd) in &self.definitions() - &before {
+            assert!(cmd.ends_with(&format!("-{}", self.newest)), "property 1: {name} became {cmd}");
+            if name == "web" && self.migrates {
+                assert_eq!(
+                    self.model.migrations.last(),
+                    Some(&format!("good-{}", self.newest)),
+                    "property 2"
+                );
+                assert!(self.model.jobs.all().all(|it| it.active.is_empty()), "property 2");
+            }
+        }
+    }
+
+    fn play(&mut self) {
+        for _ in 0..12 {
+            self.act_as_user();
+            let longest = [8, 30, 120][self.below(3)];
+            for _ in 0..self.below(longest) {
+                match self.below(20) {
+                    0 => self.model.fail_over(),
+                    1 => self.model.end_migration(),
+                    2..=5 => self.model.run_agent(),
+                    6..=11 => self.model.run_services(),
+                    _ => self.run_project(),
+                }
+            }
+        }
+        self.model.settle();
+        let writers = Vec::from_iter(self.sizes().into_iter().filter(|(name, _)| name != "web"));
+        assert!(writers.is_empty() || writers.iter().any(|(_, size)| *size > 0), "property 4: {writers:?}");
+        let db = self.release(false);
+        self.model.settle();
+        assert_eq!(self.model.census(), format!("{db}=good-{0} web=good-{0}", self.newest), "property 5");
+        assert!(self.model.projects.get(&shop()).unwrap().is_settled(), "property 5");
+        assert_eq!(
+            BTreeSet::from_iter(&self.model.migrations).len(),
+            self.model.migrations.len(),
+            "property 2"
+        );
+    }
+}
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "the variable only selects seeds")]
+fn random_histories_keep_the_properties() {
+    let seeds = std::env::var("PROFFER_PROJECT_SEEDS").unwrap_or_else(|_| "0..100".into());
+    let (from, to) = seeds.split_once("..").expect("FROM..TO");
+    for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
+        let log = vec![format!("of a project, seed {seed}: its commands were")];
+        History { model: Model::new(), random: seed, newest: 0, migrates: false, log }.play();
+    }
+}
