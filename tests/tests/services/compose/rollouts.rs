@@ -1,9 +1,10 @@
-//! Deployments with a migration, under random interruptions.
+//! Deployments with migrations and renames, under interruptions.
 
 use std::fs;
 
 use proffer_simulate::Rng;
 use proffer_tests::cluster::{until, until_true};
+use serde_json::Value;
 
 use super::{Cli, Services, cluster, prints, write};
 use crate::{LIMIT, ran_on};
@@ -108,5 +109,76 @@ async fn a_change_that_cannot_succeed_leaves_the_old_service_running() {
     assert_eq!(cli.json("service show shop/new").await["running"], 1);
     cli.exits(0, &format!("agent deactivate {}", cli.exits(0, "-q agent list").await.0.trim())).await;
     assert!(cli.exits(2, "service restart shop/new").await.1.contains("takes no tasks"));
+    ran_on();
+}
+
+#[tokio::test]
+async fn a_write_during_a_migration_is_not_undone() {
+    let test = "a_write_during_a_migration_is_not_undone";
+    let Some((cluster, _registry)) = cluster(test, 1, "cpus:4;mem:4GiB").await else { return };
+    let services = Services::on(cluster, 1).await;
+    let (cli, dir) = (Cli(&services.cluster), services.cluster.dir().join("volumes/new/dir"));
+    for version in ["first", "updated", "removed"] {
+        let text = PROJECT.replace("VERSION", version).replace("DIR", &dir.to_string_lossy());
+        let add = ["service", "add", &write(cli.0, "compose.yaml", &text), "--wait"];
+        let interfere = async {
+            let has_begun = || fs::read_to_string(dir.join("log")).is_ok_and(|it| it.contains(version));
+            until_true("the migration", LIMIT, has_begun).await;
+            if version == "updated" {
+                let said = cli.exits(0, "service update shop/web --env V=3 --wait").await.1;
+                assert!(said.contains("ends the unfinished deployment of the project /shop"), "{said}");
+            } else if version == "removed" {
+                services.api.ok("DELETE", "/v2/groups/shop", Value::Null).await;
+            }
+            fs::write(dir.join(version), "0").expect("ours");
+        };
+        let (added, ()) = tokio::join!(cli.0.run(LIMIT, &add), interfere);
+        assert_eq!(added.code, Some(i32::from(version != "first")), "{added:?}");
+        assert_eq!(added.stderr.contains("meanwhile"), version != "first", "{added:?}");
+        services.api.deployed().await;
+        if version == "removed" {
+            cli.exits(3, "service show shop/web").await;
+        } else {
+            prints(&cli, "shop/web", "first").await;
+        }
+    }
+    ran_on();
+}
+
+#[tokio::test]
+async fn a_rename_needs_no_client_and_can_be_cancelled() {
+    let test = "a_rename_needs_no_client_and_can_be_cancelled";
+    let Some((cluster, _registry)) = cluster(test, 1, "cpus:4;mem:4GiB;disk:8GiB").await else { return };
+    let services = Services::on(cluster, 1).await;
+    let cli = Cli(&services.cluster);
+    let add = async |code, name: &str, check: &str, flags: &str| {
+        let text = format!(
+            r#"
+volumes: {{v: }}
+services:
+  {name}:
+    image: lib/box:1
+    network_mode: host
+    stop_grace_period: 1s
+    volumes: ["v:/v"]
+    command: [sh, -c, "trap '' TERM; [ -s /v/first ] || echo {name} >/v/first; cat /v/first; exec sleep 3600"]
+    healthcheck: {{test: [CMD, ls, {check}], interval: 1s}}
+"#
+        );
+        cli.exits(code, &format!("service add {} {flags}", write(cli.0, "compose.yaml", &text))).await;
+    };
+    add(0, "one", "/v/first", "--wait").await;
+    add(124, "two", "/v/first", "--wait --timeout 1ms").await;
+    prints(&cli, "shop/two", "one").await;
+    services.api.deployed().await;
+
+    add(0, "three", "/missing", "").await;
+    let deployment = cli.exits(0, "-q deployment list").await.0;
+    cli.exits(0, &format!("deployment cancel {}", deployment.trim())).await;
+    until("the earlier service", LIMIT, async || {
+        (cli.json("service show shop/two").await["healthy"] == 1).then_some(())
+    })
+    .await;
+    assert_eq!(cli.json("service show shop/one").await["instances"], 0);
     ran_on();
 }

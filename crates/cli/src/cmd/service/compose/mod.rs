@@ -126,14 +126,8 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
     let mut steps = Box::pin(sites::place(cluster, project)).await?;
     let storage = Box::pin(Storage::check(cluster, &files, project, args)).await?;
     let survey = &files.input.survey;
-    let is_stopped = |id| storage.plan.suspend.contains(id) && !orphans.is_removed_first(id);
-    steps.suspend.extend(
-        survey
-            .deployed
-            .iter()
-            .filter(|(id, _)| is_stopped(*id))
-            .map(|(id, old)| (id.clone(), rollout::taker(project, old))),
-    );
+    let stopped = survey.deployed.iter().filter(|(id, _)| storage.plan.suspend.contains(*id));
+    steps.suspend.extend(stopped.map(|(id, old)| (id.clone(), rollout::taker(project, old))));
     steps.remove.clone_from(&orphans.deferred);
     steps.pull = args.pull;
     if args.dry_run {
@@ -158,9 +152,7 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
     if prune && !project.secrets.is_empty() && !orphans.ids().is_empty() {
         check(&project.planned_volumes()).await?;
     }
-    if Box::pin(storage.apply()).await? > 0 {
-        return Err(Failure::new(Code::Timeout, INCOMPLETE));
-    }
+    Box::pin(storage.apply()).await?;
     if let Some(name) = &project.network {
         let role = role_of(project)?;
         if cluster.admin.ensure_network(&NewNetwork::new(name, role)).await? && !cluster.quiet {
@@ -168,13 +160,12 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
         }
     }
 
-    // The daemon makes a new writer wait only for one that is removed. Otherwise the two would share the directory.
-    let kept_volumes = if prune { orphans.remove_replaced(cluster).await? } else { Vec::new() };
-    let mut all = match project.jobs().next() {
-        None => submit(cluster, project.definition().to_string().into_bytes(), change, &query).await?,
-        Some(_) => Box::pin(rollout::run(cluster, project, &steps, survey.ended_rollout, change)).await?,
+    // Only the daemon stops a service for its successor, so that a lost client leaves no outage.
+    let mut all = if project.jobs().next().is_none() && steps.suspend.is_empty() && steps.remove.is_empty() {
+        submit(cluster, project.definition().to_string().into_bytes(), change, &query).await?
+    } else {
+        Box::pin(rollout::run(cluster, project, &steps, survey.ended_rollout, change)).await?
     };
-    all.kept_volumes.extend(kept_volumes);
     let waited = if change.wait.wait { wait::wait(cluster, &all, change.wait.timeout).await } else { Ok(0) };
     let mut removed = orphans.replaced_ids();
     // Until its successor is healthy, a renamed service is the one that serves.
@@ -224,8 +215,6 @@ async fn report(
         result,
     })
 }
-
-const INCOMPLETE: &str = "the rest of the project was not deployed; adding it again continues";
 
 async fn store_secrets(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
     for (name, value) in &project.secrets {

@@ -21,7 +21,7 @@ pub(super) struct Orphans {
     jobs: Vec<String>,
     /// Those of `services` whose host directory or port another service takes, each with the conflict.
     replaced: BTreeMap<PathId, String>,
-    /// Those of them that a rollout removes, each with the step that takes its port.
+    /// The same, each with the step that replaces it.
     pub(super) deferred: BTreeMap<PathId, usize>,
 }
 
@@ -32,16 +32,6 @@ fn claimed_ports(app: &Value, group: &PathId) -> BTreeSet<proffer_marathon::Fixe
 /// The app, if it is pinned to a host directory.
 fn writer(app: &Value, group: &PathId) -> Option<Spec> {
     Some(Spec::from(parse_app(app, group).ok()?.0)).filter(|spec| spec.pinned_directories().next().is_some())
-}
-
-/// Returns the volumes that are kept.
-async fn remove_services(cluster: &Cluster, ids: Vec<&PathId>) -> Result<Vec<String>, Failure> {
-    let mut kept = Vec::new();
-    for id in ids {
-        let changed: Option<Changed> = call(cluster, "DELETE", &format!("services{id}?force=true")).await?;
-        kept.extend(changed.into_iter().flat_map(|it| it.kept_volumes));
-    }
-    Ok(kept)
 }
 
 /// `None` if the object has been removed meanwhile.
@@ -70,7 +60,7 @@ impl Orphans {
         let existing = BTreeSet::from_iter(services.iter().filter_map(|it| it.id.parse::<PathId>().ok()));
         let writers = project.apps().filter_map(|app| writer(app, &project.group));
         let added = Vec::from_iter(writers.filter(|spec| !existing.contains(spec.id())));
-        let ports = |app| claimed_ports(app, &project.group);
+        let ports = |app: &Value| claimed_ports(app, &project.group);
         let wanted_ports = project.apps().flat_map(ports).collect();
         for id in existing {
             if id.parent() == project.group
@@ -79,29 +69,26 @@ impl Orphans {
             {
                 let detail: Option<ServiceDetail> = call(cluster, "GET", &format!("services{id}")).await?;
                 let Some(detail) = detail.filter(|it| is_own(&it.labels)) else { continue };
-                let successor = writer(&detail.definition, &project.group).and_then(|old| {
-                    added.iter().find_map(|new| {
-                        Some(format!(
-                            "{} would write to {} together with {id}",
-                            new.id(),
-                            old.common_directory(new)?.display()
-                        ))
-                    })
-                });
-                let taken = claimed_ports(&detail.definition, &project.group)
-                    .intersection(&wanted_ports)
-                    .next()
-                    .map(|port| format!("port {port} is used by {id}"));
-                if successor.is_none() && taken.is_some() && project.jobs().next().is_some() {
-                    let held = claimed_ports(&detail.definition, &project.group);
-                    orphans.deferred.insert(
-                        id.clone(),
-                        project
-                            .step_of(|app| !claimed_ports(app, &project.group).is_disjoint(&held))
-                            .unwrap_or(0),
-                    );
+                let (old, held) = (writer(&detail.definition, &project.group), ports(&detail.definition));
+                let successor =
+                    added.iter().find_map(|new| Some((new.id(), old.as_ref()?.common_directory(new)?)));
+                let conflict = match successor {
+                    Some((new, path)) => {
+                        Some(format!("{new} would write to {} together with {id}", path.display()))
+                    }
+                    None => held
+                        .intersection(&wanted_ports)
+                        .next()
+                        .map(|port| format!("port {port} is used by {id}")),
+                };
+                if let Some(conflict) = conflict {
+                    let takes = |app: &Value| {
+                        successor.is_some_and(|(new, _)| app["id"] == new.as_str())
+                            || !ports(app).is_disjoint(&held)
+                    };
+                    orphans.deferred.insert(id.clone(), project.step_of(takes).unwrap_or(0));
+                    orphans.replaced.insert(id.clone(), conflict);
                 }
-                orphans.replaced.extend(successor.or(taken).map(|it| (id.clone(), it)));
                 orphans.services.push(id);
             }
         }
@@ -122,10 +109,6 @@ impl Orphans {
         Ok(orphans)
     }
 
-    pub(super) fn is_removed_first(&self, id: &PathId) -> bool {
-        self.replaced.contains_key(id) && !self.deferred.contains_key(id)
-    }
-
     pub(super) fn ids(&self) -> Vec<String> {
         self.services.iter().map(PathId::to_string).chain(self.jobs.iter().cloned()).collect()
     }
@@ -134,7 +117,7 @@ impl Orphans {
         self.replaced.keys().map(PathId::to_string).collect()
     }
 
-    /// The parameters with which a dry run assumes [`remove_replaced`](Self::remove_replaced), and takes new services for renamed ones.
+    /// The parameters with which a dry run assumes that the replaced services are removed, and takes new services for renamed ones.
     pub(super) fn query(&self, prune: bool) -> String {
         let prunes = (prune && !self.services.is_empty()).then_some("&prunes=true");
         self.replaced.keys().flat_map(|id| ["&remove=", id.as_str()]).chain(prunes).collect()
@@ -155,14 +138,13 @@ impl Orphans {
     }
 
     /// Returns the volumes that are kept.
-    pub(super) async fn remove_replaced(&self, cluster: &Cluster) -> Result<Vec<String>, Failure> {
-        remove_services(cluster, self.replaced.keys().filter(|id| self.is_removed_first(id)).collect()).await
-    }
-
-    /// Returns the volumes that are kept.
     pub(super) async fn remove_rest(&self, cluster: &Cluster) -> Result<Vec<String>, Failure> {
-        let rest = Vec::from_iter(self.services.iter().filter(|id| !self.replaced.contains_key(*id)));
-        let kept = remove_services(cluster, rest).await?;
+        let mut kept = Vec::new();
+        for id in self.services.iter().filter(|id| !self.replaced.contains_key(*id)) {
+            let changed: Option<Changed> =
+                call(cluster, "DELETE", &format!("services{id}?force=true")).await?;
+            kept.extend(changed.into_iter().flat_map(|it| it.kept_volumes));
+        }
         for id in &self.jobs {
             call::<Value>(cluster, "DELETE", &format!("jobs/{id}?stop=true")).await?;
         }

@@ -1,4 +1,4 @@
-//! Hands a project with jobs to the daemon, and shows its progress.
+//! Hands a project with jobs or renames to the daemon, and shows its progress.
 
 use std::time::Duration;
 
@@ -9,7 +9,6 @@ use proffer_marathon::{ParsedLabels, Spec, parse_app};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::INCOMPLETE;
 use super::orphans::call;
 use crate::args::service::ChangeArgs;
 use crate::cmd::service::api::{self, request};
@@ -20,6 +19,7 @@ use crate::render::tell;
 use crate::render::text::clean;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+const INCOMPLETE: &str = "the rest of the project was not deployed; adding it again continues";
 const CONTINUES: &str = "the cluster deploys the rest of the project if this step succeeds";
 
 struct Follower<'a> {

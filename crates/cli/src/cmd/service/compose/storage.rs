@@ -12,7 +12,6 @@ use proffer_client::volumes::Volume as Row;
 use proffer_compose::{INITIAL_VOLUME_BYTES, Project, Volume};
 use proffer_marathon::labels;
 use proffer_marathon::project::{StoragePlan, StorageRequest};
-use proffer_marathon::status::Changed;
 use serde_json::json;
 
 use super::files::Files;
@@ -20,7 +19,6 @@ use super::trees::{Entry, Tree};
 use crate::args::service::AddArgs;
 use crate::cmd::Cluster;
 use crate::cmd::service::api::{self, request};
-use crate::cmd::service::wait;
 use crate::cmd::volume::refusal;
 use crate::fail::{Code, Failure};
 use crate::render::tell;
@@ -221,7 +219,7 @@ impl<'a> Storage<'a> {
         Ok(Self { cluster, args, route, request: wanted, plan, targets })
     }
 
-    /// What [`apply`](Self::apply) does, one line each.
+    /// What happens to the volumes and their writers, one line each.
     pub(super) fn changes(&self) -> Vec<String> {
         let mut lines = Vec::new();
         for Target { name, row, changed, .. } in self.targets.values() {
@@ -239,9 +237,8 @@ impl<'a> Storage<'a> {
         lines
     }
 
-    /// Returns the exit code of the wait for the suspended services.
-    pub(super) async fn apply(&self) -> Result<u8, Failure> {
-        let (cluster, change) = (self.cluster, self.args.change);
+    pub(super) async fn apply(&self) -> Result<(), Failure> {
+        let cluster = self.cluster;
         self.create().await?;
         if !self.request.adopt.is_empty() {
             api::call::<StoragePlan>(
@@ -259,16 +256,7 @@ impl<'a> Storage<'a> {
                 .upload(cluster, &cluster.admin.volume(&target.name).await?, self.args.overwrite_files, false)
                 .await?;
         }
-        // A rollout stops them as late as it can, because a job may fail before.
-        for id in self.plan.suspend.iter().filter(|_| self.request.jobs.is_empty()) {
-            let scale = request("POST", &format!("services{id}::scale?force={}", change.force))
-                .with_json(json!({"instances": 0}).to_string());
-            let changed: Changed = api::call(cluster, scale).await?;
-            if let code @ 1.. = wait::wait(cluster, &changed, change.wait.timeout).await? {
-                return Ok(code);
-            }
-        }
-        Ok(0)
+        Ok(())
     }
 
     /// With the caller's own permissions and limits. After a refusal, the volumes that this call has created are removed,
