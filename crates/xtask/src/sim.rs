@@ -18,6 +18,8 @@ const PROGRAM: &str = "proffer-sim";
 pub(crate) const PLANT_SEEDS: u64 = 200;
 /// The directory in `tests/planted` with the bugs of the plan engine.
 const PLANS: &str = "plans/";
+/// The one with the bugs of the planner for projects.
+const PROJECTS: &str = "projects/";
 /// The one with the bugs of the agent's core.
 const AGENT: &str = "agent/";
 /// The flags of a build for many seeds.
@@ -74,7 +76,7 @@ fn plant_all_from(seed: u64, seeds: u64) -> Result<bool> {
 /// The names of the planted bugs.
 pub(crate) fn plants() -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for prefix in ["", PLANS, AGENT] {
+    for prefix in ["", PLANS, PROJECTS, AGENT] {
         let dir = workspace::root().join("tests/planted").join(prefix);
         for entry in std::fs::read_dir(&dir).with_context(|| format!("read {}", dir.display()))? {
             let path = entry?.path();
@@ -98,7 +100,10 @@ fn plant_one(name: &str, first: u64, seeds: u64) -> Result<bool> {
         bail!("there is no planted bug `{name}`; there are: {}", plants()?.join(" "));
     }
     if name.starts_with(PLANS) {
-        return plant_in_plans(name, first, seeds);
+        return plant_in_planner(name, "proffer-packages", "PROFFER_PLAN_SEEDS", first, seeds);
+    }
+    if name.starts_with(PROJECTS) {
+        return plant_in_planner(name, "proffer-projects", "PROFFER_PROJECT_SEEDS", first, seeds);
     }
     if name.starts_with(AGENT) {
         return plant_in_agent(name);
@@ -137,10 +142,10 @@ fn plant_in_agent(name: &str) -> Result<bool> {
     Ok(!ended.ok())
 }
 
-/// The same for a bug in the plan engine.
-fn plant_in_plans(name: &str, first: u64, seeds: u64) -> Result<bool> {
-    let mut command = planted_tests(name, "proffer-packages", "histories")?;
-    command.env("PROFFER_PLAN_SEEDS", format!("{first}..{}", first + seeds));
+/// The same for a bug in a planner, whose random histories take their seeds from `variable`.
+fn plant_in_planner(name: &str, package: &str, variable: &str, first: u64, seeds: u64) -> Result<bool> {
+    let mut command = planted_tests(name, package, "histories")?;
+    command.env(variable, format!("{first}..{}", first + seeds));
     let (ended, text) = process::text(command, Limit::NONE, Read::Both)?;
     match text.lines().find_map(|line| Some(line.split_once(": ")?.0).filter(|it| it.contains(", seed "))) {
         Some(history) => println!("{name}: caught by the history {history}"),
