@@ -172,7 +172,7 @@ services:
     prints(&cli, "shop/two", "one").await;
     services.api.deployed().await;
 
-    add(0, "three", "/missing", "").await;
+    add(0, "three", "/missing", "--quiet").await;
     let deployment = cli.exits(0, "-q deployment list").await.0;
     cli.exits(0, &format!("deployment cancel {}", deployment.trim())).await;
     until("the earlier service", LIMIT, async || {
