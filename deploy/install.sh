@@ -269,6 +269,7 @@ is_current() {
     case $before/$format in
     deb/deb)
         [ "$state" = installed ] && [ "$(dpkg-deb --info "$file" md5sums)" = "$(dpkg-query --control-show proffer md5sums)" ] &&
+            [ "$(dpkg-deb --field "$file" Version)" = "$(dpkg-query --show --showformat='${Version}' proffer)" ] &&
             ! dpkg --verify proffer | grep -qv ' /usr/share/'
         ;;
     rpm/rpm)
