@@ -27,10 +27,10 @@ until_true() {
     done
 }
 
-# Every file, user and group that a removed package may leave. What dpkg, the journal and passwd keep for themselves is not.
+# Every file, user and group that a removed package may leave. What dpkg, apt, the journal and passwd keep for themselves is not.
 state() {
     find / -xdev \( -path /proc -o -path /sys -o -path /dev -o -path /root -o -path /tmp -o -path /var/tmp -o -path /var/log \
-        -o -path /var/lib/dpkg -o -path /var/cache \) -prune -o -print | grep -v -e '^/etc/[a-z]*-$' -e '^/etc/.pwd.lock$'
+        -o -path /var/lib/dpkg -o -path /var/lib/apt -o -path /var/cache \) -prune -o -print | grep -v -e '^/etc/[a-z]*-$' -e '^/etc/.pwd.lock$'
     find /run -name '*proffer*'
     cat /etc/passwd /etc/group
 }
