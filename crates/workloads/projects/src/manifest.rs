@@ -17,6 +17,7 @@ pub struct Manifest {
     pub(crate) services: BTreeSet<PathId>,
 }
 
+/// One deployment or one run, with the services that must make way for it.
 #[derive(Debug)]
 pub struct Stage {
     pub work: Work,
@@ -26,6 +27,7 @@ pub struct Stage {
     pub remove: Vec<PathId>,
 }
 
+/// What a stage starts. The warnings are those of its definitions.
 #[derive(Debug)]
 pub enum Work {
     Services(Vec<Spec>, Vec<Warning>),

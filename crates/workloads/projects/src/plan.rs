@@ -20,6 +20,7 @@ pub struct Observed<'a> {
     pub generation: u16,
 }
 
+/// A write that the daemon makes for a project.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Suspend(Vec<PathId>),
