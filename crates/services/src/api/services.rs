@@ -58,7 +58,7 @@ pub(super) async fn change(call: &Call, method: &str, id: PathId, verb: &[&str])
 /// A visible service, also while it is being removed.
 fn shown<'a>(call: &'a Call, id: &PathId) -> Result<&'a Arc<Service>, Fault> {
     let desired = &call.view.desired;
-    let exists = desired.tree().get(id).is_some() || desired.deployment_of(id).is_some();
+    let exists = desired.exists(id);
     let found = desired.last_known(id).filter(|service| exists && call.access.sees(service.spec.role()));
     found.ok_or_else(|| Kind::Any.missing(id))
 }

@@ -205,6 +205,11 @@ impl Desired {
         self.tree.get(id).or_else(|| self.earlier_of(id).next_back())
     }
 
+    /// Whether a service is in the tree or is still being removed. The rest of its deployment may take much longer.
+    pub fn exists(&self, id: &PathId) -> bool {
+        self.tree.get(id).is_some() || self.unfinished(id).is_some()
+    }
+
     /// The most recent failure of a service.
     pub fn last_failure(&self, id: &PathId) -> Option<&Failure> {
         self.failures.get(id).map(|failures| &failures.last)
