@@ -101,7 +101,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
         consents: config.devices.consents.iter().cloned().collect(),
         conditions: Box::default(),
     };
-    info.features.retain(|feature| !missing.contains_key(feature));
+    info.features.retain(|feature| feature == features::IMAGES || !missing.contains_key(feature));
     info.conditions.missing_features = missing;
     info.features.extend(config.oversubscribe.map(|_| features::REVOCABLE.to_owned()));
     info.features.extend(crate::cloud::feature(&*containerizer));

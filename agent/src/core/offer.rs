@@ -87,6 +87,7 @@ impl Core {
         let (reported, current) = (&self.offered.conditions, &self.info.conditions);
         if reported.firewall_drops != current.firewall_drops
             || reported.underlay != current.underlay
+            || reported.missing_features != current.missing_features
             || self.offered.features != self.info.features
         {
             self.renew_offer();

@@ -72,6 +72,11 @@ pub struct AgentInfo {
 }
 
 impl AgentInfo {
+    /// Whether its test of mounting an image has failed. It keeps the feature, which also covers settings that need no image.
+    pub fn cannot_mount_images(&self) -> bool {
+        self.conditions.missing_features.contains_key(crate::features::IMAGES)
+    }
+
     /// The lowest level of a log that may have it.
     pub fn level(&self) -> u32 {
         if self.address.is_some() || self.resources.has_reservations() || !self.resources.is_static() {

@@ -106,7 +106,7 @@ pub(crate) fn features(spec: &Spec) -> Vec<Requirement> {
 /// The features that an agent must have to run a task in `role`, with its consent to the task's devices and privileges.
 pub(crate) fn features_of(task: &TaskSpec, role: &Role) -> Vec<Requirement> {
     let consents = task.host_access.consents(role).into_iter().map(Requirement::Consent);
-    task.implied_needs().map(Requirement::feature).chain(consents).collect()
+    task.placement_needs().map(Requirement::feature).chain(consents).collect()
 }
 
 /// One validated spec for each container. `ports` are the instance's host ports, in the order of [`Spec::ports`].

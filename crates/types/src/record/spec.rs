@@ -208,6 +208,14 @@ impl TaskSpec {
         })
     }
 
+    /// What a scheduler looks for in an agent's row, which lacks `images` while the agent cannot mount one.
+    pub fn placement_needs(&self) -> impl Iterator<Item = &'static str> + use<> {
+        // Every agent with `volumes` knows the other settings that `images` covers.
+        let own = if self.container.image.is_empty() { features::VOLUMES } else { features::IMAGES };
+        let all = self.implied_needs().map(|need| if need == features::IMAGES { own } else { need });
+        std::collections::BTreeSet::from_iter(all).into_iter()
+    }
+
     /// The features that an agent needs for the fields that this spec uses.
     pub fn implied_needs(&self) -> impl Iterator<Item = &'static str> + use<> {
         let checked = self.probes().next().is_some();

@@ -169,7 +169,10 @@ pub fn agent_row(view: &View, agent: &Agent, offered: &BTreeMap<AgentId, Resourc
         version: agent.info.version.clone(),
         registered_ms: agent.registered_wall_ms,
         live_tasks: view.registry.tasks_on_agent(agent.id).count() as u64,
-        features: agent.info.published_features().into_owned(),
+        features: (agent.info.published_features().iter())
+            .filter(|it| !agent.info.conditions.missing_features.contains_key(*it))
+            .cloned()
+            .collect(),
         service: agent.service.name().into(),
         drain: agent.service.drain().map(|drain| DrainRow {
             since_ms: drain.since.wall_ms,

@@ -182,8 +182,12 @@ async fn check_volumes(web: &Web, connection: &Connection, spec: &TaskSpec) -> R
 
 /// Refuses a task that no agent can run. Without any agent yet, one that registers later may.
 fn check_features(registry: &Seen, spec: &TaskSpec) -> Result<(), Problem> {
-    let lacking = |need: &&str| !registry.agents().any(|agent| agent.info.features.contains(*need));
-    let lacking: Vec<&str> = spec.implied_needs().filter(lacking).collect();
+    let lacking = |need: &&str| {
+        !registry.agents().any(|it| {
+            it.info.features.contains(*need) && !it.info.conditions.missing_features.contains_key(*need)
+        })
+    };
+    let lacking: Vec<&str> = spec.placement_needs().filter(lacking).collect();
     if lacking.is_empty() || registry.agents_len() == 0 {
         return Ok(());
     }

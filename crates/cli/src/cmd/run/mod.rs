@@ -591,7 +591,7 @@ impl Run<'_> {
         }
         let Ok(agents) = admin.agents().await else {
             // Accounts of frameworks see no agents.
-            let features = self.spec.implied_needs().collect::<Vec<_>>().join(", ");
+            let features = self.spec.placement_needs().collect::<Vec<_>>().join(", ");
             return self.explain(format!(
                 "waiting for another agent: one lacks a feature that the task needs ({features}), or the masters' \
                  upgrade is not finished (Ctrl-C to give up)"
@@ -599,7 +599,7 @@ impl Run<'_> {
         };
         self.features_checked = true;
         let lacking = |need: &&str| !agents.iter().any(|agent| agent.features.contains(*need));
-        let lacking: Vec<&str> = self.spec.implied_needs().filter(lacking).collect();
+        let lacking: Vec<&str> = self.spec.placement_needs().filter(lacking).collect();
         // Without any agent yet, one that registers later may have them.
         if agents.is_empty() || lacking.is_empty() {
             return;
@@ -619,7 +619,7 @@ impl Run<'_> {
     }
 
     fn can_run_on(&self, agent: &AgentRow) -> bool {
-        self.spec.implied_needs().all(|need| agent.features.contains(need))
+        self.spec.placement_needs().all(|need| agent.features.contains(need))
     }
 
     fn has_notice(&self) -> bool {

@@ -274,7 +274,11 @@ impl<'s, 'a> Plan<'s, 'a> {
         let agent = self.state.agent(part.agent).ok_or(Refusal::AgentUnavailable)?;
         let (runner, new) = self.runner(part, batch)?;
         let specs = || [Some(spec), new.as_ref().map(|made| &made.spec)].into_iter().flatten();
-        if !specs().flat_map(|measured| &measured.spec.needs).all(|feature| knows(agent, feature)) {
+        // Masters of 0.5 accept such a launch, which then fails on the agent.
+        let lacks_images = self.state.level() >= level::V0_6 && agent.info.cannot_mount_images();
+        if !specs().flat_map(|measured| &measured.spec.needs).all(|feature| knows(agent, feature))
+            || (lacks_images && specs().any(|it| !it.spec.container.image.is_empty()))
+        {
             return Err(Refusal::FeatureUnknown);
         }
         let (free, used) = self.agents.get(&part.agent).ok_or(Refusal::AgentUnavailable)?;

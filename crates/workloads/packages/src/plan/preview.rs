@@ -70,7 +70,7 @@ impl Installation {
     pub(crate) fn features(&self) -> BTreeMap<String, Vec<Requirement>> {
         let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for (id, spec) in self.samples().unwrap_or_default() {
-            all.entry(id.kind).or_default().extend(spec.implied_needs().map(Requirement::feature));
+            all.entry(id.kind).or_default().extend(spec.placement_needs().map(Requirement::feature));
         }
         all.into_iter().map(|(kind, features)| (kind, Vec::from_iter(features))).collect()
     }
