@@ -71,17 +71,19 @@ impl Entry {
     }
 }
 
-/// The app's port mappings. Adds the labels that publish them, and that of its loopback ports.
-pub(crate) fn mappings(
-    context: &mut Context<'_>,
-    service: &Field<'_>,
-    id: &PathId,
-    labels: &mut BTreeMap<String, String>,
-) -> Vec<Value> {
-    let (mode, old) = (network::mode(service), context.deployed(id).map(Spec::from));
-    let (held, has_names) = (old.as_ref().map(Spec::fixed_ports), has_label(labels, "_VHOST"));
-    let (mut mappings, mut local, mut seen, mut mapped) =
-        (Vec::new(), Vec::new(), BTreeSet::new(), BTreeSet::new());
+/// One port of an entry of `ports`.
+pub(crate) struct Published<'a> {
+    pub(crate) field: Field<'a>,
+    /// The container's port.
+    pub(crate) target: u16,
+    /// Its number is 0 if any will do.
+    pub(crate) port: FixedPort,
+    /// A port on the loopback gets no mapping, and so no index in the labels.
+    pub(crate) is_local: bool,
+}
+
+pub(crate) fn published<'a>(service: &Field<'a>) -> Vec<Published<'a>> {
+    let (mode, mut all, mut seen) = (network::mode(service), Vec::new(), BTreeSet::new());
     for field in service.get("ports").items() {
         let Some(entry) = Entry::read(&field) else { continue };
         let (Some(is_local), udp) = (entry.is_local(&field, mode), entry.protocol == "udp") else { continue };
@@ -92,73 +94,89 @@ pub(crate) fn mappings(
             .zip(numbers.map(|number| FixedPort { number, udp }))
             .filter(|pair| seen.insert((*pair, is_local)))
         {
-            if mappings.len() + local.len() == PORTS {
+            if all.len() == PORTS {
                 field.refuse(
                     format!("a service can publish {PORTS} ports"),
                     "publish fewer, or use network_mode: host",
                 );
-                return mappings;
+                return all;
             }
-            if port.number > 0
-                && let Some(other) = context.port_users.insert(port, field.path.clone())
-            {
-                field.refuse(format!("port {port} is also published by {other}"), "choose another number");
-            }
-            let obstacle = obstacle(context, port, is_local, held.as_ref());
-            if is_local {
-                match obstacle {
-                    Some(why) => field.warn(format!("is not published: {why}")),
-                    None => local.push(format!("{}:{}", port.number, FixedPort { number: target, udp })),
-                }
-                continue;
-            }
-            let label = |name: &str| format!("HAPROXY_{}_{name}", mappings.len());
-            let (is_named, is_tls) = (has_names && is_shared(port), port.number == 443 && !udp);
-            let is_misnamed = is_tls && labels.contains_key(&label("VHOST"));
-            if is_misnamed && matches!(target, 443 | 8_443) {
-                field.warn(format!(
-                    "gets plain HTTP, because {} refers to it; use the index of the HTTP port",
-                    label("VHOST")
-                ));
-            }
-            // The proxy keeps terminating TLS where it did so in release 0.4, or has a certificate for that.
-            let was_terminated = |old: &Spec| {
-                has_label(old.labels(), "_VHOST")
-                    && !has_label(old.labels(), "_PASSTHROUGH")
-                    && old.ports().iter().any(|it| it.container_port == target)
-            };
-            let is_terminated = is_tls
-                && has_names
-                && (is_misnamed
-                    || has_label(labels, "_SSL_CERT")
-                    || old.as_ref().is_some_and(was_terminated));
-            let is_manual = is_terminated || (is_shared(port) && labels.contains_key(&label("MODE")));
-            if is_tls && has_names && !is_manual {
-                labels.insert(label("PASSTHROUGH"), "true".into());
-            }
-            let number = if obstacle.is_some() || is_manual { 0 } else { port.number };
-            if let Some(why) = obstacle.filter(|_| !is_named) {
-                let advice = if port.number == 80 {
-                    format!("; to share port 80, add the label {} with a host name", label("VHOST"))
-                } else {
-                    String::new()
-                };
-                field.warn(format!("gets a free port from 10000 on, because {why}{advice}"));
-            }
-            let service_port = if is_service_port(port) { number } else { 0 };
-            if udp || number != service_port {
-                labels.insert(label("PUBLISH"), number.to_string());
-            }
-            // A container's port has at most one host port. The proxy reaches it through the network too.
-            let mut mapping = match mapped.insert((target, udp)) || udp || mode != Mode::Project {
-                true => json!({"containerPort": target, "hostPort": 0, "servicePort": service_port}),
-                false => json!({"containerPort": target, "servicePort": service_port}),
-            };
-            if udp {
-                mapping["protocol"] = "udp".into();
-            }
-            mappings.push(mapping);
+            all.push(Published { field: field.clone(), target, port, is_local });
         }
+    }
+    all
+}
+
+/// The app's port mappings. Adds the labels that publish them, and that of its loopback ports.
+pub(crate) fn mappings(
+    context: &mut Context<'_>,
+    service: &Field<'_>,
+    id: &PathId,
+    published: Vec<Published<'_>>,
+    labels: &mut BTreeMap<String, String>,
+) -> Vec<Value> {
+    let (mode, old) = (network::mode(service), context.deployed(id).map(Spec::from));
+    let (held, has_names) = (old.as_ref().map(Spec::fixed_ports), has_label(labels, "_VHOST"));
+    let (mut mappings, mut local, mut mapped) = (Vec::new(), Vec::new(), BTreeSet::new());
+    for Published { field, target, port, is_local } in published {
+        let udp = port.udp;
+        if port.number > 0
+            && let Some(other) = context.port_users.insert(port, field.path.clone())
+        {
+            field.refuse(format!("port {port} is also published by {other}"), "choose another number");
+        }
+        let obstacle = obstacle(context, port, is_local, held.as_ref());
+        if is_local {
+            match obstacle {
+                Some(why) => field.warn(format!("is not published: {why}")),
+                None => local.push(format!("{}:{}", port.number, FixedPort { number: target, udp })),
+            }
+            continue;
+        }
+        let label = |name: &str| format!("HAPROXY_{}_{name}", mappings.len());
+        let (is_named, is_tls) = (has_names && is_shared(port), port.number == 443 && !udp);
+        let is_misnamed = is_tls && labels.contains_key(&label("VHOST"));
+        if is_misnamed && matches!(target, 443 | 8_443) {
+            field.warn(format!(
+                "gets plain HTTP, because {} refers to it; use the index of the HTTP port",
+                label("VHOST")
+            ));
+        }
+        // The proxy keeps terminating TLS where it did so in release 0.4, or has a certificate for that.
+        let was_terminated = |old: &Spec| {
+            has_label(old.labels(), "_VHOST")
+                && !has_label(old.labels(), "_PASSTHROUGH")
+                && old.ports().iter().any(|it| it.container_port == target)
+        };
+        let is_terminated = is_tls
+            && has_names
+            && (is_misnamed || has_label(labels, "_SSL_CERT") || old.as_ref().is_some_and(was_terminated));
+        let is_manual = is_terminated || (is_shared(port) && labels.contains_key(&label("MODE")));
+        if is_tls && has_names && !is_manual {
+            labels.insert(label("PASSTHROUGH"), "true".into());
+        }
+        let number = if obstacle.is_some() || is_manual { 0 } else { port.number };
+        if let Some(why) = obstacle.filter(|_| !is_named) {
+            let advice = if port.number == 80 {
+                format!("; to share port 80, add the label {} with a host name", label("VHOST"))
+            } else {
+                String::new()
+            };
+            field.warn(format!("gets a free port from 10000 on, because {why}{advice}"));
+        }
+        let service_port = if is_service_port(port) { number } else { 0 };
+        if udp || number != service_port {
+            labels.insert(label("PUBLISH"), number.to_string());
+        }
+        // A container's port has at most one host port. The proxy reaches it through the network too.
+        let mut mapping = match mapped.insert((target, udp)) || udp || mode != Mode::Project {
+            true => json!({"containerPort": target, "hostPort": 0, "servicePort": service_port}),
+            false => json!({"containerPort": target, "servicePort": service_port}),
+        };
+        if udp {
+            mapping["protocol"] = "udp".into();
+        }
+        mappings.push(mapping);
     }
     if !mappings.is_empty() {
         labels.entry("HAPROXY_GROUP".into()).or_insert_with(|| "external".into());

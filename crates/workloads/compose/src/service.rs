@@ -80,7 +80,7 @@ impl Service<'_> {
         let mappings = if is_on_host || is_internal {
             Vec::new()
         } else {
-            ports::mappings(context, field, self.id, &mut labels)
+            ports::mappings(context, field, self.id, ports::published(field), &mut labels)
         };
         let deploy = field.get("deploy");
         let constraints = swarm::constraints(&deploy, false);
