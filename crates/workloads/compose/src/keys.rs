@@ -104,6 +104,17 @@ pub(crate) const DEPENDENCY: Keys = only("condition required restart");
 pub(crate) const ENV_FILE: Keys = only("path required format");
 pub(crate) const PORT: Keys = only("target published host_ip protocol mode name app_protocol");
 
+pub(crate) const ROUTE: Keys = Keys {
+    known: "hosts port path certificate redirect_to_https",
+    ignored: &[],
+    refused: &[
+        ("cert ssl_cert tls", "write certificate: ROLE/NAME, or remove it to use the cluster's certificate"),
+        ("redirect", "write redirect_to_https"),
+    ],
+};
+pub(crate) const AUTOSCALE: Keys =
+    Keys { known: "min max cpu mem window", ignored: &[], refused: &[("memory", "write mem")] };
+
 pub(crate) const ATTACHMENT: Keys = Keys {
     known: "aliases priority gw_priority",
     ignored: &[],

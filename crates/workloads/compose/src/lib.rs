@@ -5,6 +5,7 @@
 
 mod command;
 mod dotenv;
+mod extension;
 mod field;
 mod image;
 mod keys;

@@ -8,7 +8,7 @@ use proffer_marathon::limits::{EDGE_PORTS, NODE_PORTS, PORTS};
 use proffer_marathon::{FixedPort, PathId, Spec, labels};
 use serde_json::{Value, json};
 
-use crate::field::{Field, quote};
+use crate::field::{Field, quote, scalar};
 use crate::keys;
 use crate::network::{self, Mode};
 use crate::project::Context;
@@ -107,6 +107,12 @@ pub(crate) fn published<'a>(service: &Field<'a>) -> Vec<Published<'a>> {
     all
 }
 
+/// The TCP ports in `expose`, which only routes use. What is malformed is skipped.
+pub(crate) fn exposed(service: &Field<'_>) -> impl Iterator<Item = u16> {
+    let entries = service.value["expose"].as_array().into_iter().flatten().filter_map(scalar);
+    entries.filter_map(|text| range(text.trim_end_matches("/tcp"))).flatten().filter(|it| *it > 0).take(PORTS)
+}
+
 /// The app's port mappings. Adds the labels that publish them, and that of its loopback ports.
 pub(crate) fn mappings(
     context: &mut Context<'_>,
@@ -138,7 +144,7 @@ pub(crate) fn mappings(
         let is_misnamed = is_tls && labels.contains_key(&label("VHOST"));
         if is_misnamed && matches!(target, 443 | 8_443) {
             field.warn(format!(
-                "gets plain HTTP, because {} refers to it; use the index of the HTTP port",
+                "gets plain HTTP, because a route or {} refers to it; use the HTTP port",
                 label("VHOST")
             ));
         }
@@ -158,9 +164,9 @@ pub(crate) fn mappings(
         let number = if obstacle.is_some() || is_manual { 0 } else { port.number };
         if let Some(why) = obstacle.filter(|_| !is_named) {
             let advice = if port.number == 80 {
-                format!("; to share port 80, add the label {} with a host name", label("VHOST"))
+                "; to share port 80, add a host name in x-proffer.routes"
             } else {
-                String::new()
+                ""
             };
             field.warn(format!("gets a free port from 10000 on, because {why}{advice}"));
         }

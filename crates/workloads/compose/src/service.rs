@@ -8,6 +8,7 @@ use proffer_types::canonical::digest;
 use proffer_types::text::hex;
 use serde_json::{Value, json};
 
+use crate::extension::{self, Typed};
 use crate::field::{Field, quote};
 use crate::merge::overlay;
 use crate::network::{self, Mode};
@@ -77,10 +78,20 @@ impl Service<'_> {
         if is_internal && field.get("ports").is_set() {
             field.get("ports").warn("is ignored, as in Docker: all networks of the service are internal");
         }
+        let mut typed = Typed::new(context, field, self.id, &mut labels);
+        typed.autoscale(instances.is_none());
         let mappings = if is_on_host || is_internal {
+            let routes = field.get("x-proffer").get("routes");
+            if routes.is_set() {
+                let remedy =
+                    if is_on_host { "remove network_mode" } else { "add a network that is not internal" };
+                routes.refuse("needs a port, which this service cannot publish", remedy);
+            }
             Vec::new()
         } else {
-            ports::mappings(context, field, self.id, ports::published(field), &mut labels)
+            let mut published = ports::published(field);
+            typed.routes(&mut published);
+            ports::mappings(context, field, self.id, published, &mut labels)
         };
         let deploy = field.get("deploy");
         let constraints = swarm::constraints(&deploy, false);
@@ -124,6 +135,11 @@ impl Service<'_> {
         for key in ["ports", "init"].into_iter().filter(|key| field.get(key).is_set()) {
             field.get(key).warn("is ignored, because this service is a job");
         }
+        for typed in
+            extension::FIELDS.map(|key| field.get("x-proffer").get(key)).iter().filter(|it| it.is_set())
+        {
+            typed.refuse("cannot be set, because this service is a job, which runs once", "remove it");
+        }
         let restart = self.restart().unwrap_or_else(|| "no".into());
         if let Some(retries) = restart.strip_prefix("on-failure:") {
             labels.insert(labels::RETRIES.into(), retries.into());
@@ -162,9 +178,7 @@ impl Service<'_> {
         if extension.has("id") {
             extension.get("id").refuse("cannot be set", "rename the service, or use --project");
         }
-        if !extension.entries().is_empty() {
-            overlay(&mut definition, extension.value);
-        }
+        overlay(&mut definition, &extension::untyped(&extension));
         // A definition with refused parts is incomplete, and would only be refused again.
         if !context.has_refused(&self.field.path) {
             match check(&definition) {

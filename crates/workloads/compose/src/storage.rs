@@ -180,6 +180,7 @@ pub(crate) fn is_stateless(service: &Field<'_>) -> bool {
     };
     let is_on = |key: &&str| label(key).is_some_and(|it| !matches!(it.as_str(), "false" | "0"));
     deploy["mode"] == "global"
+        || service.get("x-proffer").get("autoscale").is_set()
         || label(labels::PINNED).is_some_and(|it| it == "false")
         || [labels::CANARY, labels::BLUE_GREEN, labels::AUTOSCALE, labels::PER_AGENT].iter().any(is_on)
         || extension["upgradeStrategy"]["maximumOverCapacity"].as_f64() > Some(0.0)

@@ -107,7 +107,8 @@ fn a_value_of_any_type_is_accepted_or_refused_without_a_panic() {
             "ports": ["1:1", {"target": 2}], "volumes": ["v:/v", {"type": "bind", "source": "g", "target": "/f"}],
             "secrets": [{"source": "s"}], "configs": ["c"], "networks": {"default": {"aliases": ["a"]}},
             "healthcheck": {"test": ["CMD", "a"]}, "ulimits": {"nofile": {"soft": 1, "hard": 1}}, "profiles": [],
-            "deploy": {"resources": {"limits": {"cpus": 1, "memory": "1g"}}}, "x-proffer": {"labels": {}},
+            "deploy": {"resources": {"limits": {"cpus": 1, "memory": "1g"}}}, "expose": [2],
+            "x-proffer": {"labels": {}, "routes": [{"hosts": ["a"], "port": 2, "path": "/", "certificate": "shop/a"}]},
             "depends_on": {"init": {"condition": "service_completed_successfully"}},
         }},
     });

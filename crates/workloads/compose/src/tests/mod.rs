@@ -1,3 +1,4 @@
+mod extension;
 mod input;
 mod loading;
 mod mapping;
