@@ -174,6 +174,11 @@ pub(crate) const CONFIG: Keys = Keys {
 };
 
 impl Keys {
+    #[cfg(test)]
+    pub(crate) fn known(&self) -> impl Iterator<Item = &'static str> {
+        self.known.split(' ')
+    }
+
     /// Refuses the keys of a mapping that are unknown or not supported.
     pub(crate) fn check(&self, mapping: &Field<'_>) {
         for (key, field) in mapping.entries() {

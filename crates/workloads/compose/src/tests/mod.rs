@@ -5,6 +5,7 @@ mod mapping;
 mod placement;
 mod reading;
 mod refusals;
+mod schema;
 mod volumes;
 
 use std::collections::BTreeSet;
