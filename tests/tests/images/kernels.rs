@@ -92,6 +92,8 @@ async fn images_are_offered_only_once_they_can_be_mounted() {
         refused.stderr.contains("no agent can run it") && refused.stderr.contains("work-dir on ext4"),
         "{refused:?}"
     );
+    let without_image = ["run", "--stop-signal", "USR2", "--", "echo", "plain"];
+    assert_eq!(good(cluster.run(LIMIT, &without_image).await), "plain\n");
     drop(overlay);
     let has_images = async || cluster.agent_rows().await[0].features.contains("images").then_some(());
     until("the agent has tried again", LIMIT, has_images).await;
