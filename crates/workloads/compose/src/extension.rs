@@ -23,15 +23,15 @@ const RULES_MAX: usize = 256;
 const HOST_BYTES_MAX: usize = 253;
 const PATH_BYTES_MAX: usize = 200;
 
-/// The fields of an app or a job in `x-proffer`. Refuses what was meant as a typed field, which the cluster would ignore.
+/// The fields of an app or a job in `x-proffer`. Warns of what was meant as a typed field: earlier releases accepted it.
 pub(crate) fn untyped(extension: &Field<'_>) -> Value {
     let mut others = serde_json::Map::new();
     for (key, field) in extension.entries().into_iter().filter(|(key, _)| !FIELDS.contains(key)) {
         let meant = if key == "autoscaling" { Some("autoscale") } else { nearest(&short(key), &FIELDS) };
         if let Some(meant) = meant {
-            field.refuse("is not a key of x-proffer", format!("did you mean {meant}?"));
+            field.warn(format!("is not a key of x-proffer, and is ignored; did you mean {meant}?"));
         } else if matches!(key, "hosts" | "certificate" | "redirect_to_https") {
-            field.refuse("is a key of a route", "move it into an entry of x-proffer.routes");
+            field.warn("is a key of a route, and is ignored here; move it into an entry of x-proffer.routes");
         } else {
             others.insert(key.into(), field.value.clone());
         }

@@ -135,9 +135,6 @@ fn a_wrong_value_is_refused_at_its_path() {
         ("routes: [{hosts: a, tls: true}]", "routes[0].tls", "write certificate"),
         ("routes: [{hosts: a}, {hosts: A, path: /}]", "routes[1]", "'a/' is also in"),
         ("routes: [{hosts: a}], container: {portMappings: []}", "routes", "under ports"),
-        ("route: [{hosts: a}]", "route", "did you mean routes?"),
-        ("hosts: [a]", "hosts", "x-proffer.routes"),
-        ("autoscaling: {max: 2}", "autoscaling", "did you mean autoscale?"),
         ("autoscale: 'max=2,cpu=0.6'", "autoscale", "write a mapping"),
         ("autoscale: {cpu: 0.6}", "autoscale", "has no max"),
         ("autoscale: {max: 2}", "autoscale", "add cpu or mem"),
@@ -150,6 +147,14 @@ fn a_wrong_value_is_refused_at_its_path() {
     ] {
         typed("ports: [8080:80]", fields)
             .assert_refused(&[(&format!("services.web.x-proffer.{path}"), part)]);
+    }
+}
+
+#[test]
+fn a_misplaced_field_stays_a_warning() {
+    for key in ["route", "hosts", "autoscaling"] {
+        typed("ports: [8080:80]", &format!("{key}: a"))
+            .assert_warns(&format!("services.web.x-proffer.{key}: is "));
     }
 }
 
