@@ -35,6 +35,8 @@ pub mod channel;
 mod convert;
 pub mod core;
 pub mod credentials;
+#[doc(hidden)]
+pub mod delegation;
 mod driver;
 pub mod errand;
 pub mod events;

@@ -61,6 +61,11 @@ impl Command {
                 | AccessOrder::Reseal(_)
                 | AccessOrder::TrustMasters { .. } => KEYS,
                 AccessOrder::Grant { grant, .. } | AccessOrder::Withdraw { grant, .. }
+                    if grant.permissions.contains(&crate::access::Permission::ProjectSecrets) =>
+                {
+                    V0_6
+                }
+                AccessOrder::Grant { grant, .. } | AccessOrder::Withdraw { grant, .. }
                     if grant.is_modified() =>
                 {
                     V0_5

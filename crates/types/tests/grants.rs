@@ -104,6 +104,8 @@ fn advice_keeps_the_other_modifiers() {
     for (held, permission, advised) in [
         ("framework-network.change:eng", LaunchPrivileged, "framework-network.change+task.privileged:eng"),
         ("framework-network.change+task.privileged:eng", ChangeNetworks, "framework+task.privileged:eng"),
+        ("framework:eng", Permission::ProjectSecrets, "framework+project.secrets:eng"),
+        ("framework+project.secrets:eng", Permission::ChangeSecret, "operator:eng"),
         ("framework-network.change:eng", Permission::ChangeSecret, "operator-network.change:eng"),
     ] {
         let denied = account(&[held]).check(permission, Object::Role { role: &eng(), own: true, user: None });
@@ -120,7 +122,8 @@ fn the_frozen_type_omits_grants_with_modifiers() {
 #[test]
 fn invalid_modifiers_are_refused() {
     for (text, why) in [
-        ("operator-task.kill:eng", "only network.change and task.privileged"),
+        ("operator-task.kill:eng", "only network.change, task.privileged"),
+        ("operator-project.secrets:eng", "always has"),
         ("operator+:eng", "only"),
         ("operator+network.change-network.change", "both"),
         ("logs+task.privileged:eng", "launches tasks"),

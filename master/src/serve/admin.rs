@@ -79,7 +79,7 @@ impl Admin {
     }
 
     /// Executes an order, and returns the state after it.
-    async fn order<O: Order>(&self, request: Request<O>) -> Result<pb::View, Status> {
+    pub(super) async fn order<O: Order>(&self, request: Request<O>) -> Result<pb::View, Status> {
         let sight = connection(&request)?.sight();
         let call = parsed(request.into_inner().parse())?;
         let refused = |refused| status::refused(&refused);

@@ -54,6 +54,7 @@ use proffer_web::{FORWARDED, Web};
 use proffer_wire::access::v1::access_service_server::AccessServiceServer;
 use proffer_wire::admin::v1::admin_service_server::AdminServiceServer;
 use proffer_wire::agent::v1::agent_service_server::AgentServiceServer;
+use proffer_wire::delegation::v1::delegation_service_server::DelegationServiceServer;
 use proffer_wire::proxy::v1::proxy_service_server::ProxyServiceServer;
 use proffer_wire::scaling::v1::scaling_service_server::ScalingServiceServer;
 use proffer_wire::scheduler::v1::scheduler_service_server::SchedulerServiceServer;
@@ -208,6 +209,7 @@ impl Server {
         let admin = Admin::new(handle.clone(), keeper.clone(), proxy.clone(), audit.clone());
         let scaler = crate::scaling::Scaler::start(handle.clone(), scaling);
         let scaling = scaling::Scaling { scaler, security: security.clone() };
+        let delegation = access::delegation::Delegation { access: access.clone(), admin: admin.clone() };
         let gate = Gate::new();
 
         let metrics = Default::default();
@@ -227,6 +229,7 @@ impl Server {
             .add_service(AdminServiceServer::new(admin).max_decoding_message_size(most))
             .add_service(AccessServiceServer::new(access).max_decoding_message_size(most))
             .add_service(ProxyServiceServer::new(proxy).max_decoding_message_size(most))
+            .add_service(DelegationServiceServer::new(delegation))
             .add_service(ScalingServiceServer::new(scaling))
             .add_service(reflection().build_v1().expect("our descriptors are valid"))
             .add_service(reflection().build_v1alpha().expect("our descriptors are valid"))

@@ -218,7 +218,7 @@ pub(crate) struct TokenArgs {
     #[arg(value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: String,
     /// A grant, as POLICY:ROLE; may be repeated. The policies are viewer, logs, framework, operator and admin; `/` stands
-    /// for all roles. After the policy, +PERMISSION adds and -PERMISSION withholds task.privileged or network.change.
+    /// for all roles. After the policy, +PERMISSION adds and -PERMISSION withholds task.privileged, network.change or project.secrets.
     #[arg(long, value_name = "POLICY:ROLE", value_parser = GrantExpression::parse)]
     pub(crate) grant: Vec<GrantExpression>,
     /// Time until the token expires [default: never].
@@ -238,7 +238,7 @@ pub(crate) struct GrantArgs {
     #[arg(value_name = "NAME", value_parser = parse::id)]
     pub(crate) account: String,
     /// POLICY:ROLE. The policies are viewer, logs, framework, operator and admin; `/` stands for all roles. After the
-    /// policy, +PERMISSION adds and -PERMISSION withholds task.privileged or network.change.
+    /// policy, +PERMISSION adds and -PERMISSION withholds task.privileged, network.change or project.secrets.
     #[arg(value_name = "POLICY:ROLE", value_parser = GrantExpression::parse)]
     pub(crate) grant: GrantExpression,
     /// A Unix user that its tasks may run as, instead of `nobody`, or '(any)' for all; may be repeated.

@@ -22,6 +22,8 @@ use crate::{AgentId, ClusterTime, FrameworkId, MasterId, NameError, Role, record
 
 /// The account of `proffer-services`. The masters create it.
 pub const SERVICES_ACCOUNT: &str = "proffer-services";
+/// The prefix of the secrets that hold the values of projects' revisions. Lists omit them.
+pub const REVISION_SECRET: &str = "proffer-revision.";
 
 /// In a request to revoke a node, this key stands for all [`UnknownAgent`]s.
 pub const UNKNOWN_KEYS: &str = "unknown";

@@ -96,6 +96,8 @@ actions! {
     ChangeNetworks = 27 "network.change",
     /// Launch or enter a task that is root on its node.
     LaunchPrivileged = 28 "task.privileged",
+    /// Store the secrets of a Compose project by deploying it. `secret.change` includes it.
+    ProjectSecrets = 29 "project.secrets",
 }
 
 /// How far a policy goes with an action.
@@ -114,6 +116,12 @@ impl Policy {
         self.limit(action.into())
     }
 
+    /// Whether a grant with this policy has the permission only if it lists it.
+    pub(crate) fn has_option(self, permission: Permission) -> bool {
+        Grant::OPTIONAL.contains(&permission)
+            && (permission != Permission::ProjectSecrets || self.limit(Permission::ChangeSecret) == Reach::No)
+    }
+
     /// How far a permission goes under this policy. An [optional](Grant::OPTIONAL) one must also be in the grant.
     pub(crate) fn limit(self, permission: Permission) -> Reach {
         use Permission as P;
@@ -121,7 +129,10 @@ impl Policy {
         match (permission, self) {
             // Larger grants do not allow to speak for somebody else's framework.
             (P::RunFramework, Framework | Operator | Admin) => Reach::Own,
-            (P::Launch | P::UseSecret | P::ChangeVolumes, Framework | Operator | Admin) => Reach::All,
+            (
+                P::Launch | P::UseSecret | P::ChangeVolumes | P::ProjectSecrets,
+                Framework | Operator | Admin,
+            ) => Reach::All,
             (P::ViewTasks | P::ViewFrameworks | P::ReadOutput | P::EnterTask, Framework) => Reach::Own,
             (P::KillTask | P::EndFramework, Framework) => Reach::Own,
             (
@@ -142,6 +153,7 @@ impl Policy {
                 P::RunFramework
                 | P::Launch
                 | P::LaunchPrivileged
+                | P::ProjectSecrets
                 | P::ChangeVolumes
                 | P::ReadVolume
                 | P::UseSecret
@@ -238,6 +250,7 @@ impl Rights {
                     | P::ChangeAccess
                     | P::ChangeSecret
                     | P::UseSecret
+                    | P::ProjectSecrets
             ),
             Self::Nobody => matches!(permission, P::Join),
             Self::Agent => matches!(permission, P::ActAsAgent | P::Reflect | P::Join),
@@ -285,7 +298,7 @@ impl Rights {
 
 impl Grant {
     fn reach(&self, permission: Permission) -> Reach {
-        let lacks = Self::OPTIONAL.contains(&permission) && !self.permissions.contains(&permission);
+        let lacks = self.policy.has_option(permission) && !self.permissions.contains(&permission);
         if lacks { Reach::No } else { self.policy.limit(permission) }
     }
 
@@ -364,7 +377,8 @@ fn needed(held: &[Grant], permission: Permission, object: Object<'_>) -> Option<
         }
         let replaced = held.iter().find(|it| it.key() == grant.key());
         grant.permissions.extend(replaced.into_iter().flat_map(|it| &it.permissions));
-        grant.permissions.extend((permission == Permission::LaunchPrivileged).then_some(permission));
+        let is_added = permission != Permission::ChangeNetworks && policy.has_option(permission);
+        grant.permissions.extend(is_added.then_some(permission));
         grant
     });
     grants.into_iter().find(|grant| grant.allows(permission, object) && is_enough(grant))

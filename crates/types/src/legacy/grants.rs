@@ -21,6 +21,7 @@ impl From<Permission> for Action {
         same.unwrap_or(match permission {
             Permission::ChangeNetworks => Self::ChangeVolumes,
             Permission::LaunchPrivileged => Self::Launch,
+            Permission::ProjectSecrets => Self::ChangeSecret,
             // No account has this one.
             _ => Self::Maintain,
         })

@@ -23,7 +23,8 @@ impl Grant {
     /// In [`Grant::users`], matches every Unix user.
     pub const ANY_USER: &str = access::Grant::ANY_USER;
     /// The permissions that are granted and withheld individually.
-    pub const OPTIONAL: [Permission; 2] = [Permission::ChangeNetworks, Permission::LaunchPrivileged];
+    pub const OPTIONAL: [Permission; 3] =
+        [Permission::ChangeNetworks, Permission::LaunchPrivileged, Permission::ProjectSecrets];
 
     /// A grant without modifiers.
     pub fn new(policy: Policy, roles: Subtree, users: Vec<String>) -> Self {
@@ -91,9 +92,15 @@ impl GrantExpression {
         let (mut added, mut withheld) = (BTreeSet::new(), BTreeSet::new());
         for (sign, name) in modifiers.matches(SIGNS).zip(modifiers.split(SIGNS).skip(1)) {
             let Some(permission) = Grant::OPTIONAL.into_iter().find(|it| it.name() == name.trim()) else {
-                let names = Grant::OPTIONAL.map(Permission::name).join(" and ");
+                let names = Grant::OPTIONAL.map(Permission::name).join(", ");
                 return refuse(&format!("only {names} can be added with + or withheld with -"));
             };
+            if !policy.has_option(permission) {
+                return refuse(&format!(
+                    "{} always has {permission}; only framework needs it added",
+                    policy.name()
+                ));
+            }
             let set = if sign == "+" { &mut added } else { &mut withheld };
             set.insert(permission);
         }

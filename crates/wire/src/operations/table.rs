@@ -95,6 +95,9 @@ rpcs! {
             CallApi = Call: CallFramework, Carried, gives_stream, mutates;
             GetService: CallFramework, Read;
         }
+        "proffer.delegation.v1.DelegationService" {
+            Delegate: Launch, Write, mutates;
+        }
         "proffer.scaling.v1.ScalingService" {
             // It creates join tokens, which only an administrator may do.
             ScaleCluster: ChangeAccess, Write, mutates;

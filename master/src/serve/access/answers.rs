@@ -27,6 +27,7 @@ pub(super) fn access(
         secrets: access
             .secrets()
             .filter(|one| secrets(&Subtree::Below(one.role.clone())))
+            .filter(|one| !one.name.starts_with(proffer_types::access::REVISION_SECRET))
             .map(secret)
             .collect(),
         ..pb::GetAccessResponse::default()

@@ -1,6 +1,7 @@
 //! Who may come in: nodes that join, and what administrators say of accounts, tokens and secrets.
 
 mod answers;
+pub(super) mod delegation;
 mod orders;
 mod running;
 
