@@ -3,6 +3,9 @@
 Checks their published ports, names and mounts against `docker compose config`: when they are new, after a restart and
 after an edit. A project that mounts the Docker socket, or has a service without an image, must be refused.
 
+With --released, each project is instead deployed by that release, and added again after an upgrade that is not finished.
+That must change nothing, and the released CLI must still update it.
+
 A result counts writable mounts, published ports, names that were looked up, and connections that were blocked as they
 should be. `spread` means that the project ran on several agents.
 """
@@ -15,7 +18,8 @@ import subprocess
 import sys
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -96,11 +100,11 @@ class Project:
             keys["healthcheck"] = {"test": ["CMD", "true"], "start_period": "1m", "start_interval": "1s"}
         return {**keys, "command": [json.dumps(steps)]}
 
-    def add(self, edited: bool) -> None:
+    def add(self, edited: bool) -> Any:
         files = [file for pattern in ("*compose.y*ml", "*compose.override.y*ml") for file in sorted(self.dir.glob(pattern))[:1]]
         override = self.dir.with_name("probe.yaml")
         override.write_text(json.dumps({"services": {name: self.stand_in(name, edited) for name in self.services}}))
-        self.call("service", "add", *files, override, "-p", self.name, *WAIT)
+        return json.loads(self.call("--json", "service", "add", *files, override, "-p", self.name, *WAIT))
 
     def find_new_tasks(self) -> None:
         for name in sorted(self.services.keys() - self.jobs):
@@ -159,19 +163,40 @@ class Project:
         assert removed.returncode == 0, removed.stderr
         return "passed"
 
+    def require_running(self) -> None:
+        for service in json.loads(self.call("--json", "service", "list"))["services"]:
+            assert service["status"] in ("RUNNING", "SUSPENDED"), f"{service['id']} is {service['status']}"
+
+    def test_upgrade(self, released: str, cluster: Callable[[str, str], Any]) -> str:
+        if self.obstacle():
+            return "refused"
+        own, self.proffer, self.stage = self.proffer, released, "add with the release"
+        with cluster(released, self.name):
+            self.add(edited=False)
+        with cluster(own, self.name):
+            self.proffer, self.stage = own, "add again"
+            within(90, self.require_running)
+            added = self.add(edited=False)
+            assert added["deployment"] is None, f"it changed: {added['fields']}"
+            self.find_new_tasks()
+            self.proffer, self.stage = released, "edit with the released CLI"
+            self.add(edited=True)
+            self.find_new_tasks()
+        return "passed"
+
 
 def described(counts: Counter[str]) -> str:
     return " ".join(f"{kind}={count}" for kind, count in counts.items() if count)
 
 
-def test_all(directories: list[Path], proffer: str, compose: list[str]) -> bool:
+def test_all(directories: list[Path], proffer: str, compose: list[str], test: Callable[[Project], str]) -> bool:
     results: Counter[str] = Counter()
     total: Counter[str] = Counter()
     for directory in directories:
         started, project = time.monotonic(), None
         try:
             project = Project(directory, proffer, compose)
-            result, detail = project.test(), project.obstacle() or described(project.counts)
+            result, detail = test(project), project.obstacle() or described(project.counts)
             total += project.counts
         except FAILURES as error:
             result, detail = "FAILED", f"{project.stage if project else 'docker compose config'}: {' '.join(str(error).split())[-600:]}"
@@ -184,22 +209,32 @@ def test_all(directories: list[Path], proffer: str, compose: list[str]) -> bool:
 def main() -> bool:
     parser = arguments(__doc__)
     parser.add_argument("--compose", type=shlex.split, default="docker compose", help="the command of Docker Compose, which needs no engine")
+    parser.add_argument("--released", type=os.path.abspath, help="the CLI of the last release, beside its other programs")
     args = parser.parse_intermixed_args()
     work = isolate(args, ["probe"])
     serve_dns("127.0.0.2", work)
     (mirror,) = serve_images("127.0.0.2", work, {IMAGE: "probe"})
     names = args.names or sorted(path.name for path in args.dir.iterdir() if path.is_dir())
     flags = [f"--image-mirrors={mirror}", f"--volume-dirs={Path.home()}", "--resources=cpus:16;mem:32GiB;disk:100GiB;ports:[31000-32000]"]
-    # On ports that projects are unlikely to publish.
-    command = [args.proffer, "dev", "--agents=3", "--port=23000", f"--dir={work}/cluster", *(f"--agent-flag={flag}" for flag in flags)]
     os.environ["PROFFER_MASTER"] = "127.0.0.1:23000"
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as dev:
-        try:
-            within(60, run, args.proffer, "service", "list")
-            return test_all([checkout(args.dir / name, work) for name in names], args.proffer, args.compose)
-        finally:
-            dev.send_signal(signal.SIGINT)
-            dev.wait(120)
+
+    @contextmanager
+    def cluster(proffer: str, name: str) -> Iterator[None]:
+        # On ports that projects are unlikely to publish.
+        command = [proffer, "dev", "--agents=3", "--port=23000", f"--dir={work}/{name}", *(f"--agent-flag={flag}" for flag in flags)]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as dev:
+            try:
+                within(60, run, proffer, "service", "list")
+                yield
+            finally:
+                dev.send_signal(signal.SIGINT)
+                dev.wait(120)
+
+    directories = [checkout(args.dir / name, work) for name in names]
+    if args.released:
+        return test_all(directories, args.proffer, args.compose, lambda project: project.test_upgrade(args.released, cluster))
+    with cluster(args.proffer, "cluster"):
+        return test_all(directories, args.proffer, args.compose, Project.test)
 
 
 if __name__ == "__main__":
