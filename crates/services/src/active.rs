@@ -265,9 +265,10 @@ impl Active {
             packages: packages.clone(),
             jobs: jobs.client.clone(),
             identities: Arc::new(store::projects::Identities::load(&store).await?),
+            locks: Arc::default(),
             submitted: Arc::default(),
         };
-        let steps = Box::pin(crate::api::steps::run(services.clone()));
+        let steps = Box::pin(crate::api::projects::steps::run(services.clone()));
         let autoscaler = Box::pin(crate::autoscale::run(term.clone(), services.clone()));
         let output = Box::pin(crate::jobs::output::keep_last_lines(jobs.client.clone(), identity.framework));
         let guarantees = Box::pin(jobs.poll_guarantees());
@@ -444,7 +445,9 @@ impl Active {
         self.jobs.set_needs(
             requests.needs.drain(..).chain(self.offers.package_needs()).filter(|_| has_queues).collect(),
         );
-        let place = |offers: &[_]| self.launcher.place(offers, &plan, &self.desired, &mut self.tasks, now);
+        let place = |offers: &[_]| {
+            self.launcher.place(offers, &plan, &self.desired, &self.projects, &mut self.tasks, now)
+        };
         let ([packages, jobs], placed) =
             (self.offers.share(requests, has_queues, place), self.launcher.placed);
         self.packages.offer(packages);

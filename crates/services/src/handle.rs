@@ -109,6 +109,7 @@ pub struct Services {
     pub(crate) packages: Packages,
     pub(crate) jobs: crate::jobs::Client,
     pub(crate) identities: Arc<store::projects::Identities>,
+    pub(crate) locks: Arc<crate::api::projects::Locks>,
     /// Signals a new revision of a project.
     pub(crate) submitted: Arc<Notify>,
 }

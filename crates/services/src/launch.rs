@@ -7,6 +7,8 @@ use proffer_client::{Offer, Step};
 use proffer_cluster::{AgentId, pools};
 use proffer_deployments::{self as planner, Desired, Plan};
 use proffer_marathon::{PathId, Spec, Version};
+use proffer_projects::Projects;
+use proffer_types::record::TaskSpec;
 use proffer_types::{TaskId, TaskLaunch};
 
 use crate::offers::{Cause, Draft, Refusal, Stock};
@@ -36,6 +38,7 @@ impl Launcher {
         held: &[Offer],
         plan: &Plan,
         desired: &Desired,
+        projects: &Projects,
         tasks: &mut Tasks,
         now: u64,
     ) -> Vec<Draft<Purpose>> {
@@ -67,9 +70,9 @@ impl Launcher {
             let ids = Vec::from_iter(launch.tasks.iter().map(|task| task.id.clone()));
             let purpose = Purpose::Instance(offer.agent, ids.clone());
             // One invalid spec would make the leader refuse the whole call, with the launches of other services.
-            if let Err(message) =
-                draft.add(purpose, |stock| steps(offer, &launch, &name, stock, tasks, self.cluster_version))
-            {
+            if let Err(message) = draft.add(purpose, |stock| {
+                steps(offer, &launch, &name, stock, tasks, projects, self.cluster_version)
+            }) {
                 tasks.refuse(desired, &ids, offer.agent, &message, now);
             } else if let Some(instance) = tasks.actual.instance(&launch.instance).cloned() {
                 tasks.announce(desired, &instance);
@@ -109,12 +112,27 @@ pub(crate) fn on_refused(purpose: Purpose, refusal: Refusal, desired: &Desired, 
     }
 }
 
+/// A definition keeps the values of its own revision while a newer one is being deployed.
+fn use_former_secrets(task: &mut TaskSpec, spec: &Spec, projects: &Projects) {
+    let container = &mut task.container;
+    let files = container.secrets.iter_mut().map(|it| (&it.role, &mut it.name));
+    let variables = container.secret_env.iter_mut().map(|it| (&it.role, &mut it.name));
+    for (role, name) in
+        files.chain(variables).chain(container.pull_secret.iter_mut().map(|it| (&it.role, &mut it.name)))
+    {
+        if let Some(copy) = projects.secret_copy(spec, role.as_str(), name) {
+            name.clone_from(copy);
+        }
+    }
+}
+
 fn steps(
     offer: &Offer,
     launch: &planner::Launch,
     host_name: &str,
     stock: &mut Stock,
     tasks: &Tasks,
+    projects: &Projects,
     cluster_version: u32,
 ) -> Result<Vec<Step>, String> {
     let chosen = launch.tasks.iter().map(|task| &task.resources);
@@ -128,6 +146,7 @@ fn steps(
     let mut members = Vec::new();
     for ((mut spec, placed), resources) in specs.into_iter().zip(&launch.tasks).zip(resources) {
         spec.resources = resources;
+        use_former_secrets(&mut spec, &launch.service.spec, projects);
         if cluster_version >= proffer_types::level::V0_5 {
             spec.lifetime = proffer_types::record::Lifetime::Service;
             spec.traffic = task_spec::traffic(&launch.service.spec);

@@ -3,6 +3,7 @@
 mod apply;
 mod inside;
 mod jobs;
+mod projects;
 mod references;
 mod releases;
 

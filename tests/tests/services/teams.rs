@@ -160,7 +160,7 @@ fn command(rng: &mut Rng) -> String {
     let (package, role) =
         (rng.one_of(&["toy", "ads", "web"]), rng.one_of(&["eng", "eng/x", "slave_public/eng"]));
     let accepted = rng.one_of(&[r#"["*"]"#, r#"["slave_public"]"#, r#"["*", "slave_public"]"#]);
-    match rng.below(19) {
+    match rng.below(22) {
         0 | 1 => format!(
             r#"echo '{{"id": "/eng/s{n}", "cmd": "sleep 3600", "cpus": {cpus}, "mem": 32, "instances": {count},
                "acceptedResourceRoles": {accepted}}}' | proffer service add - --force"#
@@ -189,11 +189,44 @@ fn command(rng: &mut Rng) -> String {
             "proffer job create eng.j{n} --force --priority {size} --{} 3 --cpus {cpus} --mem 32MiB -- sleep 5; proffer job run eng.j{n}",
             rng.one_of(&["array", "gang"])
         ),
+        18..=20 => manifest(rng.below(10), n, cpus, size),
         _ => format!(
             "proffer service run {} --cpus 0.1 -- sleep 3600",
             rng.one_of(&["ads/x", "web-ads", "eng/web.ads"])
         ),
     }
+}
+
+/// Sends a manifest that no client would: it may name the services, jobs, secrets and volumes of `ads`, or ask for privileges.
+fn manifest(twist: u64, n: u64, cpus: &str, size: u64) -> String {
+    let (name, volume) = (format!("p{}", n % 2), format!("m{n}"));
+    let labels = json!({"com.docker.compose.project": format!("eng/{name}"), "PROFFER_VOLUME:/v": volume});
+    let app = json!({"id": format!("/eng/{name}/a"), "cmd": "sleep 3600", "cpus": cpus.parse::<f64>().expect("a number"), "mem": 32, "labels": labels});
+    let mut manifest = json!({
+        "name": format!("eng/{name}"), "steps": [{"deploy": [app]}], "prune": "at_once", "has_network": true,
+        "volumes": {&volume: {"bytes": size << 20, "needs_size": true}}, "secrets": {format!("{name}-key"): "eng"},
+    });
+    let (mut group, app) = (format!("eng/{name}"), &mut manifest["steps"][0]["deploy"][0]);
+    match twist {
+        0 => (group, app["id"]) = ("ads".into(), json!("/ads/web")),
+        1 => app["id"] = json!("/ads/web"),
+        2 => app["role"] = json!("ads"),
+        3 => app["user"] = json!("root"),
+        4 => {
+            (app["secrets"], app["env"]) =
+                (json!({"s": {"source": "ads/key"}}), json!({"S": {"secret": "s"}}))
+        }
+        5 => manifest["secrets"] = json!({"../ads/key": "eng", "ads/key": "eng"}),
+        6 => {
+            let job = json!({"id": "ads.taken", "run": {"cmd": "true", "cpus": 0.1, "mem": 32}});
+            manifest["steps"] = json!([{"run": job}, {"deploy": [app]}]);
+        }
+        _ => {}
+    }
+    format!(
+        "curl -sfk -H \"Authorization: Bearer $PROFFER_TOKEN\" --json '{manifest}' \
+         \"https://${{PROFFER_MASTER%%,*}}/proffer/v1/projects/{group}::deploy?force=true\""
+    )
 }
 
 /// The same for networks, of which `ads` has one named `shop`.
@@ -224,6 +257,10 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
         let (mut history, mut most) = (format!("seed {seed}"), 0);
         let show = "proffer -o json network show shop";
         let shop = teams.ok("ads", &format!("proffer network create shop --role ads >&2; {show}")).await;
+        let owned = "proffer -q job list; proffer -q service list; proffer service show --definition ads/web
+            proffer -q run --role ads --cpus 0.01 --mem 32MiB --secret ads/key=key -- cat /run/secrets/key";
+        let before = teams.ok("ads", &format!("echo ads | proffer secret put ads/key >&2; {owned}")).await;
+        teams.ok("eng", &manifest(9, 0, "0.1", 100)).await;
         for _ in 0..STEPS {
             let command = command(&mut rng);
             let ran = teams.sh("eng", &command).await;
@@ -240,6 +277,10 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
         }
         assert!(most > TEAM_LIMIT.0 / 2, "eng never came near its limit: {history}");
         println!("{history}");
+        assert_eq!(teams.ok("ads", owned).await, before, "{history}");
+        let all = "for id in $(proffer -q service list | grep ^/eng/p); do proffer service show --definition $id; done";
+        let deployed = teams.ok("eng", all).await;
+        assert!(!deployed.contains("ads") && !deployed.contains("root"), "{deployed}: {history}");
         for _ in 0..STEPS / 3 {
             let command = network_command(&mut rng);
             history += &format!("\n{:?} {command}", teams.sh("eng", &command).await.code);
@@ -494,7 +535,7 @@ async fn a_dry_run_needs_the_permissions_of_the_real_add(teams: &Teams) {
     is_denied("", "network.change").await;
     teams.ok("admin", "proffer network create dry --role eng").await;
     teams.ok("deploy", &format!("{add} --dry-run")).await;
-    is_denied("secret.yaml", "secret.change").await;
+    is_denied("secret.yaml", "framework-network.change+project.secrets:eng").await;
 }
 
 async fn modifiers_add_and_withhold_permissions(teams: &Teams) {

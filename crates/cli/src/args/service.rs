@@ -64,6 +64,12 @@ pub(crate) enum ServiceVerb {
         change: ChangeArgs,
     },
     /// Revert the running deployment of a service, or go back to an earlier configuration.
+    ///
+    /// For a Compose project, this deploys all services, jobs and secrets of the last other revision that worked. Data and
+    /// migrations are not undone.
+    #[command(
+        after_help = "Examples:\n  proffer service rollback eng/shop/web --wait\n  proffer service rollback eng/shop --wait"
+    )]
     Rollback {
         #[command(flatten)]
         id: ServiceId,
@@ -72,6 +78,9 @@ pub(crate) enum ServiceVerb {
         earlier: Option<Version>,
         #[command(flatten)]
         change: ChangeArgs,
+        /// Restore a project's secrets without asking. Required without a terminal, if any differ.
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Destroy the persistent volumes of instances. Those that run are stopped, and start again with empty ones.
     #[command(after_help = "Example:\n  proffer service wipe db 2 --yes")]

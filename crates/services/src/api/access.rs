@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use proffer_deployments::Deployment;
 use proffer_marathon::{Group, Invalid, Labels, Options, PathId, Service, Tree, labels};
-use proffer_types::access::Subtree;
+use proffer_types::access::{Permission, Subtree};
 use proffer_types::record::Rights;
 use proffer_types::{Action, Caller, Denied, Object, Role};
 use serde_json::Value;
@@ -43,6 +43,14 @@ impl Access {
         self.acts_for.clone().unwrap_or_else(|| self.caller.to_string())
     }
 
+    /// Who the masters check a project's orders for.
+    pub(super) fn principal(&self) -> proffer_projects::Author {
+        proffer_projects::Author {
+            name: self.caller.principal.to_string(),
+            kind: self.caller.kind.number().into(),
+        }
+    }
+
     pub(super) fn sees(&self, role: &str) -> bool {
         in_role(role, |object| self.rights.allow(Action::ViewTasks, object))
     }
@@ -76,6 +84,11 @@ impl Access {
         })
     }
 
+    pub(super) fn require_in_role(&self, permission: Permission, role: &Role) -> Result<(), Fault> {
+        self.rights.authorize(&self.caller, permission, Object::Role { role, own: false, user: None })?;
+        Ok(())
+    }
+
     pub(super) fn changes_all(&self) -> bool {
         self.rights.allow(Action::Launch, Object::Cluster)
     }
@@ -93,6 +106,11 @@ impl Access {
 
     pub(super) fn require(&self, role: &str) -> Result<(), Fault> {
         in_role(role, |object| self.rights.authorize(&self.caller, Action::Launch, object))?;
+        Ok(())
+    }
+
+    pub(super) fn require_any_role(&self) -> Result<(), Fault> {
+        self.rights.authorize(&self.caller, Action::Launch, Object::Any)?;
         Ok(())
     }
 

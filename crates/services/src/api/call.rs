@@ -1,5 +1,6 @@
 //! One request: its path, parameters and body, and the state that it reads.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use percent_encoding::percent_decode_str;
@@ -43,7 +44,9 @@ pub(super) struct Call {
     pub incoming: Incoming,
     pub now: u64,
     /// Set if the daemon makes this call for a project.
-    pub guard: Option<super::steps::Guard>,
+    pub guard: Option<super::projects::steps::Guard>,
+    /// In a [rehearsal](Self::rehearsal): the hidden copies of planned secrets, by `ROLE/NAME`.
+    pub secret_copies: BTreeMap<String, String>,
     path: String,
     query: Vec<(String, String)>,
 }
@@ -56,9 +59,25 @@ impl Call {
             access: Access::new(sight.caller().clone(), sight.rights().clone()),
             now: crate::now_ms(),
             guard: None,
+            secret_copies: BTreeMap::new(),
             path: percent_decode_str(&incoming.request.path).decode_utf8_lossy().into_owned(),
             query: form_urlencoded::parse(incoming.request.query.as_bytes()).into_owned().collect(),
             incoming,
+        }
+    }
+
+    /// A dry run by the same caller, on the current state and with other parameters.
+    pub(super) fn rehearsal(&self, query: Vec<(&str, String)>) -> Self {
+        Self {
+            services: self.services.clone(),
+            view: self.services.view(),
+            access: self.access.clone(),
+            incoming: Incoming::default(),
+            now: self.now,
+            guard: None,
+            secret_copies: BTreeMap::new(),
+            path: "/proffer/v1/dry-run".into(),
+            query: query.into_iter().map(|(key, value)| (key.into(), value)).collect(),
         }
     }
 

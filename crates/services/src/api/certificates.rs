@@ -32,7 +32,7 @@ impl Call {
         let (mut named, mut missing) = (BTreeSet::new(), BTreeSet::new());
         collect(&body, &mut named);
         let check = async {
-            for secret in named.into_iter().take(CHECKS_MAX) {
+            for secret in named.into_iter().filter(|it| !self.plans("secret", it)).take(CHECKS_MAX) {
                 let mut request = GetCertificatesRequest::default();
                 request.known.insert(secret.into(), Default::default());
                 let response = self.services.handle.certificates(request).await;

@@ -113,6 +113,8 @@ pub(super) struct Outcome {
     pub replaces: Vec<String>,
     /// Whether a dry run had to assume `force`.
     pub needs_force: bool,
+    /// What else the removal of a group takes with it.
+    pub parts: Option<super::projects::removal::Parts>,
 }
 
 impl Outcome {
@@ -385,6 +387,7 @@ impl Call {
                 warnings,
                 replaces,
                 needs_force,
+                parts: None,
             };
             expected.map_or(Ok(()), |expected| dry_run::check(&expected, &outcome))?;
             let Outcome { new: after, deployment, named, .. } = &outcome;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::call::{Call, split_verb};
 use super::change::Outcome;
 use super::fault::{Fault, Reply, ok};
-use super::{deployments, services};
+use super::{deployments, projects, services};
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     // GET is accepted, so that pages can show a dry run without filling the audit log.
@@ -24,6 +24,8 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
             let (id, verb) = split_verb(rest)?;
             services::change(call, method, id, &verb).await?
         }
+        ["POST", "projects", rest @ ..] => return Box::pin(projects::change(call, rest)).await,
+        ["POST", "compose"] => return Box::pin(projects::pasted::route(call)).await,
         ["PUT", "jobs"] => return super::jobs::dry_run(call).await,
         ["DELETE", "deployments", id] if !call.flag("force", false)? => {
             deployments::revert(call, deployments::find(call, id)?).await?
@@ -59,7 +61,7 @@ fn definition(tree: &Tree, id: &PathId) -> Value {
 }
 
 /// The caller may change every service that differs, and so may read its variables and files.
-fn preview(outcome: Outcome) -> Preview {
+pub(super) fn preview(outcome: Outcome) -> Preview {
     let Outcome { deployment, old, new, .. } = &outcome;
     let service = |id: &PathId| {
         let action = deployment.changes.get(id).map_or(Action::Unchanged, |change| match change.action {

@@ -33,6 +33,11 @@ impl Fault {
         Self(reply(status, &json!({"message": message.to_string()})))
     }
 
+    /// A conflict, with the remedy under the key `advice`.
+    pub(super) fn conflict(message: impl Display, advice: impl Display) -> Self {
+        Self(reply(409, &json!({"message": message.to_string(), "advice": advice.to_string()})))
+    }
+
     /// Also the response for what the caller may not see.
     pub(super) fn missing(kind: &str, id: impl Display) -> Self {
         Self::new(404, format!("{kind} '{id}' does not exist"))

@@ -9,7 +9,6 @@ use proffer_deployments::Actual;
 use proffer_marathon::{Service, Spec, Tag};
 use proffer_types::features;
 use proffer_wire::admin::v1::{InspectImageRequest, InspectImageResponse};
-use proffer_wire::common::v1::PullSecret;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::call::Call;
@@ -24,7 +23,7 @@ const AGENT_TIMEOUT: Duration = Duration::from_secs(9);
 const PULL_TIMEOUT: Duration = Duration::from_secs(20);
 const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 const TAGS_AT_ONCE: usize = 8;
-const SILENT: &str = "its registry does not respond";
+pub(super) const SILENT: &str = "its registry does not respond";
 
 /// Prefers the agents that run the service. `None` if no agent can be asked.
 pub(super) async fn inspect(
@@ -116,10 +115,10 @@ impl Call {
             (Instant::now() + if decides { PULL_TIMEOUT } else { WARNING_TIMEOUT }, Vec::new());
         for (source, spec) in wanted {
             let (image, role, secret) = source.clone();
-            if secret.as_ref().is_some_and(|(role, name)| self.plans("secret", &format!("{role}/{name}"))) {
-                continue;
-            }
-            let pull_secret = secret.map(|(role, name)| PullSecret { role, name });
+            let pull_secret = match secret.map(|(role, name)| self.pull_secret(role, name)) {
+                Some(None) => continue,
+                other => other.flatten(),
+            };
             let request =
                 InspectImageRequest { image, role, pull_secret, digest_only: true, ..Default::default() };
             checks.push(Box::pin(async move {

@@ -19,16 +19,13 @@ mod metronome;
 mod names;
 mod packages;
 mod pods;
-mod projects;
+pub(crate) mod projects;
 mod queue;
 mod records;
 mod references;
-mod removal;
 mod resume;
-mod rollouts;
 mod scale;
 mod services;
-pub(crate) mod steps;
 mod successors;
 mod tasks;
 mod users;
@@ -78,6 +75,7 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "used-by", kind] => Box::pin(users::route(call, kind)).await,
         ["proffer", "v1", "volume-groups"] => volumes::list_groups(call),
         ["proffer", "v1", "projects", rest @ ..] => Box::pin(projects::route(call, rest)).await,
+        ["proffer", "v1", "compose"] => Box::pin(projects::pasted::route(call)).await,
         ["proffer", "v1", "resume"] => Box::pin(resume::route(call)).await,
         ["proffer", "v1", "dry-run", rest @ ..] => Box::pin(dry_run::route(call, rest)).await,
         ["proffer", "v1", "job-queue"] => Box::pin(jobs::queue(call)).await,

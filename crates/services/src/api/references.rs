@@ -90,6 +90,13 @@ impl Call {
         self.is_dry_run() && self.parameters(kind).any(|it| it == name)
     }
 
+    /// The pull secret that an agent can get for `ROLE/NAME` now; `None` if it is only planned.
+    pub(super) fn pull_secret(&self, role: String, name: String) -> Option<PullSecret> {
+        let full = format!("{role}/{name}");
+        let name = if self.plans("secret", &full) { self.secret_copies.get(&full)?.clone() } else { name };
+        Some(PullSecret { role, name })
+    }
+
     /// Whether this is a dry run whose client does not list what it will create, as that of release 0.5.
     pub(super) fn has_unknown_plans(&self) -> bool {
         self.is_dry_run() && self.parameter("planned").is_none()
@@ -232,14 +239,16 @@ impl Agents<'_> {
         let admin = self.call.services.jobs.admin.clone().with_deadline(TIMEOUT);
         for task in &it.tasks {
             let secret = task.container.pull_secret.as_ref();
-            if secret.is_some_and(|it| self.call.plans("secret", &format!("{}/{}", it.role, it.name))) {
+            let pull_secret =
+                secret.and_then(|it| self.call.pull_secret(it.role.to_string(), it.name.clone()));
+            if secret.is_some() && pull_secret.is_none() {
                 continue;
             }
             // Without an image's name, an agent that does not know `task` responds with an error.
             let request = InspectImageRequest {
                 agent_id: agent.0,
                 role: it.role.to_string(),
-                pull_secret: secret.map(|it| PullSecret { role: it.role.to_string(), name: it.name.clone() }),
+                pull_secret,
                 task: Some(proffer_wire::to_proto::task_spec(task)),
                 ..Default::default()
             };

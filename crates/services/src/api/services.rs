@@ -13,7 +13,7 @@ use super::call::{Call, Kind, parse_version, split_verb};
 use super::change::Outcome;
 use super::fault::{Fault, Reply, ok};
 use super::scale::scale;
-use super::{deployments, groups, packages, records, volumes};
+use super::{deployments, groups, packages, projects, records, volumes};
 
 pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let (mut id, mut verb) = split_verb(path)?;
@@ -30,10 +30,21 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         ("GET", _, ["endpoints"]) => {
             ok(&json!({"endpoints": records::endpoints(&call.view, shown(call, &id)?)}))
         }
+        ("GET", _, ["versions"]) if let Some(all) = projects::rollback::versions(call, &id) => {
+            ok(&json!({"versions": all}))
+        }
         ("GET", _, ["versions"]) => versions(call, &id).await,
         ("GET", _, ["diff", from, to]) => diff(call, &id, from, to).await,
         ("POST", _, ["wipe"]) => volumes::route(call, &id).await,
-        (method, _, verb) => ok(&change(call, method, id, verb).await?.record()),
+        (method, _, verb) => {
+            let outcome = change(call, method, id, verb).await?;
+            let mut record = json!(outcome.record());
+            if let Some(parts) = outcome.parts {
+                (record["removed_jobs"], record["removed_networks"]) =
+                    (json!(parts.jobs), json!(parts.networks));
+            }
+            ok(&record)
+        }
     }
 }
 
@@ -44,10 +55,10 @@ pub(super) async fn change(call: &Call, method: &str, id: PathId, verb: &[&str])
         ("POST", _, ["scale"]) => scale(call, id).await,
         ("POST", _, ["restart"]) => restart(call, id).await,
         ("POST", _, ["rollback"]) => roll_back(call, &id).await,
-        ("DELETE", false, []) if groups::find(call, &id).is_err() => call.remove(Kind::Any, id).await,
-        ("DELETE", false, []) if call.flag("recursive", false)? => {
-            Box::pin(super::removal::remove(call, id)).await
+        ("DELETE", false, []) if call.flag("recursive", false)? && projects::removal::finds(call, &id) => {
+            Box::pin(projects::removal::remove(call, id)).await
         }
+        ("DELETE", false, []) if groups::find(call, &id).is_err() => call.remove(Kind::Any, id).await,
         ("DELETE", false, []) => {
             Err(Fault::new(409, format!("'{id}' is a group: remove it recursively to stop all its services")))
         }

@@ -53,7 +53,8 @@ fn placed() -> (Desired, Tasks, Accept<Purpose>) {
     let (mut tasks, mut agents) = (Tasks::new(7, CellTag::default()), Agents::default());
     agents.on_offer(&mut tasks.actual, &offer, Some([10, 0, 0, 4].into()));
     let plan = proffer_deployments::plan(&desired, &tasks.actual, 2);
-    let draft = Launcher::default().place(&[offer], &plan, &desired, &mut tasks, 2).remove(0);
+    let draft =
+        Launcher::default().place(&[offer], &plan, &desired, &Default::default(), &mut tasks, 2).remove(0);
     (desired, tasks, draft.accept(false, FILTER))
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::Mutex;
 use super::{Error, Store, decode, encode, record, services, unreadable};
 
 const ROLLOUT: &str = "rollout/";
+const RELEASES: &str = "releases/";
 const IDENTITY: &str = "project/";
 
 fn team(group: &PathId) -> &str {
@@ -37,7 +38,7 @@ fn entry(prefix: &str, group: &PathId, value: Option<&impl Serialize>) -> (Strin
 }
 
 pub(crate) async fn load_revisions(store: &Store) -> Result<Projects, Error> {
-    load(store, ROLLOUT).await.map(Projects::load)
+    Ok(Projects::load(load(store, ROLLOUT).await?, load(store, RELEASES).await?))
 }
 
 /// Replaces the stored services and revisions atomically. A revision's progress may exceed its team's share.
@@ -48,10 +49,16 @@ pub(crate) async fn commit(
     is_by_user: bool,
 ) -> Result<(), Error> {
     let mut batch = services::changes(store, old.0, new.0, is_by_user)?;
-    for (group, revision) in new.1.writes_since(old.1) {
+    for (group, revision) in new.1.changed_revisions(old.1) {
         let is_new =
             revision.is_some_and(|new| old.1.get(group).is_none_or(|it| it.status.id != new.status.id));
         batch.set_all(team(group), [entry(ROLLOUT, group, revision)], is_new)?;
+    }
+    for (group, releases) in new.1.changed_releases(old.1) {
+        // A team at its share loses the oldest first.
+        let all = releases.map_or(&[][..], Vec::as_slice);
+        let mut newest = (0..=all.len()).map(|from| Some(&all[from..]).filter(|it| !it.is_empty()));
+        newest.any(|kept| batch.set_all(team(group), [entry(RELEASES, group, kept.as_ref())], true).is_ok());
     }
     batch.commit().await
 }

@@ -58,7 +58,7 @@ pub(super) async fn act(Extension(call): Extension<Call>) -> Result<Response, Fa
             return Box::pin(super::networks::act(&call, team, name, action)).await;
         }
         ["job-editor", "save"] => return Box::pin(super::job_editor::save(&call)).await,
-        ["compose", "deploy"] => return Box::pin(super::compose::submit(&call, &registry)).await,
+        ["compose", "deploy"] => return Box::pin(super::compose::submit(&call)).await,
         ["roles", "set"] => {
             // The same form can be sent again with other values.
             let key = format!("{path}?{}", String::from_utf8_lossy(body));

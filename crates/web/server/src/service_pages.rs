@@ -66,8 +66,8 @@ impl Reply {
     pub(super) fn error(&self) -> (String, Vec<(String, String)>) {
         let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let mut fields: Vec<_> =
-            body["details"].as_str().map(|why| (String::new(), why.to_owned())).into_iter().collect();
+        let remarks = ["details", "advice"].into_iter().filter_map(|key| body[key].as_str());
+        let mut fields = Vec::from_iter(remarks.map(|why| (String::new(), why.to_owned())));
         for detail in body["details"].as_array().into_iter().flatten() {
             let errors = detail["errors"].as_array().into_iter().flatten();
             fields.extend(errors.map(|why| (text(&detail["path"]), text(why))));

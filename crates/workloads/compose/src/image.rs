@@ -3,25 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use proffer_marathon::project::{ImageFacts, Survey};
+use proffer_marathon::project::{ImageFacts, Survey, WantedImage};
 use proffer_marathon::{App, PathId, Spec, labels, parse_app};
 use serde_json::{Value, json};
 
 use crate::field::{Field, scalar};
 use crate::project::Context;
 use crate::storage::resolve;
-
-/// An image whose configuration a project needs.
-#[derive(Clone, Debug)]
-pub struct WantedImage {
-    pub name: String,
-    /// An app that runs it: one with a pull secret, if there is any.
-    pub app: Value,
-    /// That secret's name, if the project stores it itself.
-    pub own_secret: Option<String>,
-    /// Whether all its apps already run it. They then keep their volumes even if it cannot be read.
-    pub is_deployed: bool,
-}
 
 impl crate::Project {
     pub fn images(&self, survey: &Survey) -> Vec<WantedImage> {
@@ -40,9 +28,9 @@ impl crate::Project {
             let runs = |app: &&Value| {
                 survey.deployed.values().any(|old| old["id"] == app["id"] && docker(old, "image") == name)
             };
-            let (own_secret, is_deployed) =
-                (self.secrets.keys().find(is_source).cloned(), apps.iter().all(runs));
-            WantedImage { name, app: app.clone(), own_secret, is_deployed }
+            let pull_secret = self.secrets.keys().find(is_source).map(|name| self.secrets[name].clone());
+            let is_deployed = apps.iter().all(runs);
+            WantedImage { name, app: app.clone(), pull_secret, is_deployed }
         };
         users.into_iter().map(wanted).collect()
     }

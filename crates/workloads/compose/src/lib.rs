@@ -29,14 +29,13 @@ mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use proffer_marathon::project::{ImageFacts, Survey};
+use proffer_marathon::project::{DeployRequest, ImageFacts, Survey, WantedVolume};
 use proffer_marathon::{PathId, Problem, Warning};
 use serde_json::{Value, json};
 
-pub use image::WantedImage;
 pub use pasted::Pasted;
 pub use placement::{Placement, Site, Unplaced};
-pub use proffer_marathon::project::Step;
+pub use proffer_marathon::project::{SecretValue, Step};
 pub use project::{listed_files, translate};
 pub use yaml::read_yaml;
 
@@ -140,16 +139,6 @@ pub struct Volume {
     pub is_copy: bool,
 }
 
-/// The value of a secret, which `Debug` omits.
-#[derive(Clone, PartialEq, Eq)]
-pub struct SecretValue(pub Vec<u8>);
-
-impl std::fmt::Debug for SecretValue {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("SecretValue(..)")
-    }
-}
-
 /// Why a project cannot be deployed: at least one problem. Each message ends with a remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusals(pub Vec<Problem>);
@@ -173,25 +162,31 @@ impl Project {
         self.steps.iter().filter_map(|step| if let Step::Run(job) = step { Some(job) } else { None })
     }
 
-    /// The index of the first step with such an app or job.
-    pub fn step_of(&self, is_wanted: impl Fn(&Value) -> bool) -> Option<usize> {
-        let has = |step: &Step| match step {
-            Step::Deploy(apps) => apps.iter().any(&is_wanted),
-            Step::Run(job) => is_wanted(job),
+    /// The manifest of a project without local files.
+    pub fn manifest(&self) -> DeployRequest {
+        let wanted = |it: &Volume| WantedVolume {
+            bytes: it.bytes.unwrap_or(INITIAL_VOLUME_BYTES),
+            needs_size: it.bytes.is_some(),
         };
-        self.steps.iter().position(has)
+        DeployRequest {
+            name: self.spelling.clone(),
+            steps: self.steps.clone(),
+            only_started: self.only_started.clone(),
+            optional: self.optional.clone(),
+            inactive: self.inactive.clone(),
+            has_network: self.network.is_some(),
+            volumes: self.volumes.iter().map(|(name, it)| (name.clone(), wanted(it))).collect(),
+            adopt: self.adopt.clone(),
+            secrets: self.secrets.clone(),
+            ..DeployRequest::default()
+        }
     }
 
-    /// The query that tells a dry run what the client creates before it deploys the project.
+    /// The query that tells a dry run of other definitions what the project creates.
     pub fn planned(&self) -> String {
         let secrets = self.secrets.keys().map(|name| format!("&secret={}/{name}", self.role()));
-        secrets.chain([self.planned_volumes()]).collect()
-    }
-
-    /// The same once the secrets are stored.
-    pub fn planned_volumes(&self) -> String {
         let volumes = self.volumes.keys().map(|name| format!("&volume={}/{name}", self.role()));
-        volumes.chain(["&planned".into()]).collect()
+        secrets.chain(volumes).chain(["&planned".into()]).collect()
     }
 
     /// The group with all its apps.

@@ -1,8 +1,8 @@
-//! What the CLI and the daemon exchange before a Compose project is deployed. Volume names are without the role.
+//! What clients and the daemon exchange to deploy a Compose project. Volume names are without the role.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 use crate::PathId;
@@ -53,6 +53,155 @@ pub struct ImageFacts {
     pub rlimits: BTreeMap<String, u64>,
 }
 
+/// An image whose configuration a project needs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WantedImage {
+    /// As the project's services spell it.
+    pub name: String,
+    /// An app that runs it: one with a pull secret, if there is any.
+    pub app: Value,
+    /// That secret's value, if the project supplies it.
+    pub pull_secret: Option<SecretValue>,
+    /// Whether all its apps already run it. They then keep their volumes even if it cannot be read.
+    pub is_deployed: bool,
+}
+
+/// The result of reading some images.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Images {
+    /// By name, for those that were read.
+    pub facts: BTreeMap<String, ImageFacts>,
+    /// Why the others were not.
+    pub warnings: Vec<String>,
+}
+
+/// The value of a secret, which `Debug` omits. In JSON it is a string, or a list of bytes.
+#[derive(Clone, PartialEq, Eq)]
+pub struct SecretValue(pub Vec<u8>);
+
+impl std::fmt::Debug for SecretValue {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SecretValue(..)")
+    }
+}
+
+impl Serialize for SecretValue {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match std::str::from_utf8(&self.0) {
+            Ok(text) => text.serialize(serializer),
+            Err(_) => self.0.serialize(serializer),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for SecretValue {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        match Value::deserialize(deserializer)? {
+            Value::String(text) => Ok(Self(text.into())),
+            other => Vec::deserialize(other).map(Self).map_err(serde::de::Error::custom),
+        }
+    }
+}
+
+/// A project's manifest: all that the daemon needs to deploy it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeployRequest {
+    /// Its name before `_` and `.` were replaced.
+    pub name: String,
+    /// Each must be complete before the next starts.
+    pub steps: Vec<Step>,
+    /// The apps whose health checks no job waits for.
+    pub only_started: BTreeSet<PathId>,
+    /// The indexes of the jobs that may fail.
+    pub optional: BTreeSet<usize>,
+    /// Services of inactive profiles, which are left alone.
+    pub inactive: BTreeSet<PathId>,
+    /// Whether it has a network, which is named as its group.
+    pub has_network: bool,
+    /// Those that are mounted and do not exist are created.
+    pub volumes: BTreeMap<String, WantedVolume>,
+    /// New entries of [`Survey::adopted`].
+    pub adopt: BTreeMap<String, String>,
+    /// By their names in the project's role.
+    pub secrets: BTreeMap<String, SecretValue>,
+    /// What happens to the services and jobs that have left the project.
+    pub prune: Prune,
+    /// Whether the client has files to upload. The daemon then only creates the volumes and the network.
+    pub has_uploads: bool,
+}
+
+/// A volume of a project.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WantedVolume {
+    /// Its size if it is created.
+    pub bytes: u64,
+    /// Whether a smaller existing one grows to that size.
+    pub needs_size: bool,
+}
+
+/// When the services and jobs that have left a project are removed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Prune {
+    /// They stay.
+    #[default]
+    Never,
+    /// Once the last deployment has started.
+    AtOnce,
+    /// Once all services work.
+    WhenHealthy,
+}
+
+/// A Compose file without its directory.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ComposeRequest {
+    /// The project's name.
+    pub project: String,
+    /// The text of the file.
+    pub file: String,
+    /// The text of its `.env`.
+    pub variables: String,
+}
+
+/// What the deployment of a manifest does.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DeployPlan {
+    /// The project's group.
+    pub group: PathId,
+    /// What happens to its services.
+    pub preview: crate::preview::Preview,
+    /// The network that is created.
+    pub network: Option<String>,
+    /// The volumes that are created, with their role and size.
+    pub created_volumes: BTreeMap<String, u64>,
+    /// The volumes that grow, with their role and new size.
+    pub grown_volumes: BTreeMap<String, u64>,
+    /// The secrets that are stored, with their role.
+    pub secrets: Vec<String>,
+    /// The jobs that are run.
+    pub jobs: Vec<String>,
+    /// The services that stop first, because others take their volumes.
+    pub suspended: BTreeSet<PathId>,
+    /// The services and jobs that have left the project.
+    pub orphans: Vec<String>,
+    /// Those of them that are removed before their successors start.
+    pub replaced: BTreeSet<String>,
+    /// About the project as a whole.
+    pub warnings: Vec<String>,
+    /// As `?expect=`, keeps the daemon from accepting a manifest with another plan.
+    pub fingerprint: String,
+    /// The revision that a rollback restores.
+    pub restores: Option<crate::Version>,
+    /// `None` unless the daemon has accepted the manifest.
+    pub rollout: Option<Rollout>,
+}
+
 /// A project's parts, and the volumes that they need.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -89,7 +238,7 @@ pub enum Step {
     Run(Value),
 }
 
-/// The deployment of a project with jobs.
+/// The steps of a project's deployment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RolloutRequest {
@@ -129,6 +278,14 @@ pub struct Rollout {
     pub warnings: Vec<String>,
     /// Why it has ended early.
     pub error: Option<String>,
+    /// The services and jobs that are still to be pruned.
+    pub to_prune: BTreeSet<String>,
+    /// Those that have been.
+    pub pruned: BTreeSet<String>,
+    /// The volumes of the pruned services.
+    pub kept_volumes: Vec<String>,
+    /// Why the rest was not pruned.
+    pub prune_error: Option<String>,
 }
 
 impl Rollout {
@@ -150,7 +307,7 @@ pub struct Overview {
     pub network: Option<String>,
     /// Its published ports.
     pub ports: Vec<PortStatus>,
-    /// Its newest deployment with jobs.
+    /// Its newest deployment.
     pub rollout: Option<Rollout>,
 }
 

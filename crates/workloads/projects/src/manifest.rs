@@ -54,7 +54,7 @@ impl Work {
 
 impl Manifest {
     /// # Errors
-    /// A definition is invalid, repeated or outside `group`.
+    /// A definition is invalid or outside `group`.
     pub fn parse(group: &PathId, request: &RolloutRequest) -> Result<Self, Invalid> {
         let role = Role::new(group.top().name()).map_err(|why| Invalid::rule("/id", why.to_string()))?;
         let mut manifest = Self::default();
@@ -62,10 +62,8 @@ impl Manifest {
             let work = match step {
                 Step::Deploy(apps) => {
                     let (document, warnings) = parse_document(&json!({"id": group, "apps": apps}))?;
-                    let mut ids = document.services.iter().map(Spec::id);
-                    if let Some(id) = ids.find(|id| !manifest.services.insert((*id).clone())) {
-                        return Err(Invalid::rule("/id", format!("{id} is defined twice")));
-                    }
+                    let ids = document.services.iter().map(|it| it.id().clone());
+                    manifest.services.extend(ids);
                     Work::Services(document.services, warnings)
                 }
                 Step::Run(job) => {
@@ -91,6 +89,26 @@ impl Manifest {
             return Err(Invalid::rule("/id", format!("{id} must be in the group {group}")));
         }
         Ok(manifest)
+    }
+
+    /// Its services, each with the index of its stage.
+    pub fn apps(&self) -> impl Iterator<Item = (usize, &Spec)> {
+        let stages = self.stages.iter().enumerate().filter(|(_, it)| matches!(it.work, Work::Services(..)));
+        stages.flat_map(|(index, it)| it.work.specs().iter().map(move |spec| (index, spec)))
+    }
+
+    /// The first stage that changes the deployed service `old`, or mounts one of its volumes.
+    pub fn taker(&self, old: &Spec) -> usize {
+        let takes = |new: &Spec| {
+            // The volumes of release 0.4 have no label.
+            let is_its = |name: String| {
+                old.mounts().any(|(own, _)| own == name) || old.claims().any(|it| !it.is_anonymous())
+            };
+            new.id() == old.id() || new.settings().mounts.iter().any(|it| is_its(it.full_name(old.role())))
+        };
+        // Jobs run beside a service in any update, so a rename need not stop it for them.
+        let of_app = self.apps().find(|(_, it)| takes(it)).map(|(index, _)| index);
+        of_app.or_else(|| self.stages.iter().position(|it| it.work.specs().iter().any(takes))).unwrap_or(0)
     }
 
     pub fn migrations(&self) -> impl Iterator<Item = &Migration> {

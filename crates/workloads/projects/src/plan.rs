@@ -1,12 +1,15 @@
 //! The planning function.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use proffer_deployments::{Actual, Desired};
 use proffer_jobs::{Entry, Jobs, TaskName, Tasks};
 use proffer_marathon::{Edit, PathId};
 
-use crate::{Fact, Migration, Projects, Revision, Stage, Work, handover};
+use crate::{Fact, Migration, Projects, Revision, Stage, Work, handover, release, secrets};
+
+pub(crate) const RESTORED: &str = "the masters were restored from a backup";
 
 /// Everything that a plan depends on.
 #[derive(Clone, Copy, Debug)]
@@ -18,11 +21,20 @@ pub struct Observed<'a> {
     pub tasks: &'a Tasks,
     /// The masters' generation, which a restore increases.
     pub generation: u16,
+    pub now: u64,
 }
 
 /// A write that the daemon makes for a project.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
+    /// Give a secret the value of the revision's copy, and record [`Fact::Published`].
+    PublishSecret(String),
+    /// Record [`Fact::Settled`]. With `restore`, first give the secret that copy's value, if it has one of `published`.
+    SettleSecret {
+        name: String,
+        restore: Option<String>,
+        published: BTreeSet<String>,
+    },
     Suspend(Vec<PathId>),
     /// Scale a suspended service to its earlier size.
     Resume(PathId, u32),
@@ -34,6 +46,12 @@ pub enum Action {
     /// Define the stage's job, and record [`Fact::Defined`].
     DefineJob,
     StartJob(String),
+    /// Define this job of the release that is restored, without running it, and record [`Fact::JobRestored`].
+    RestoreJob(usize),
+    /// Call [`Projects::keep_release`].
+    KeepRelease,
+    Prune(Vec<PathId>),
+    PruneJob(String),
     Record(Fact),
 }
 
@@ -52,12 +70,26 @@ impl Step {
             .is_some_and(|now| Arc::ptr_eq(&now.revision, &self.revision) && now.action == self.action)
     }
 
+    /// Whether it needs its author's current grants. The others only undo or record what the author was allowed to do.
+    pub fn needs_grants(&self) -> bool {
+        !matches!(
+            self.action,
+            Action::Resume(..) | Action::SettleSecret { .. } | Action::KeepRelease | Action::Record(_)
+        )
+    }
+
+    /// What to record if the step is refused; `None` if it must be retried.
+    pub fn refused(&self, why: String) -> Option<Fact> {
+        let is_active = self.revision.status.is_active();
+        self.needs_grants().then_some(if is_active { Fact::Failed(why) } else { Fact::NotPruned(why) })
+    }
+
     /// Suspends, resumes or removes the services that the action names.
     pub fn resize(&self, edit: &mut Edit) {
         match &self.action {
             Action::Suspend(ids) => ids.iter().for_each(|id| _ = edit.scale(id, 0)),
             Action::Resume(id, instances) => _ = edit.scale(id, *instances),
-            Action::Remove(ids) => ids.iter().for_each(|id| _ = edit.remove(id)),
+            Action::Remove(ids) | Action::Prune(ids) => ids.iter().for_each(|id| _ = edit.remove(id)),
             _ => {}
         }
     }
@@ -67,10 +99,10 @@ impl Step {
 pub fn plan(group: &PathId, observed: &Observed<'_>) -> Option<Step> {
     let revision = observed.projects.get(group)?;
     let action = match revision.stage() {
-        None => handover::plan(group, &revision.suspended, observed),
-        Some(_) if revision.generation != observed.generation => {
-            Some(fail("the masters were restored from a backup".into()))
-        }
+        None => handover::plan(group, &revision.suspended, observed)
+            .or_else(|| release::plan(group, revision, *observed))
+            .or_else(|| secrets::plan(group, revision, observed.desired)),
+        Some(_) if revision.generation != observed.generation => Some(fail(RESTORED.into())),
         Some(stage) => advance(revision, stage, observed),
     };
     Some(Step { action: action?, group: group.clone(), revision: Arc::clone(revision) })
@@ -81,6 +113,12 @@ fn fail(why: String) -> Action {
 }
 
 fn advance(revision: &Revision, stage: &Stage, observed: &Observed<'_>) -> Option<Action> {
+    if let Some(name) = revision.secrets.unpublished.keys().next() {
+        return Some(Action::PublishSecret(name.clone()));
+    }
+    if revision.restores.as_ref().is_some_and(|it| revision.restored_jobs < it.jobs.len()) {
+        return Some(Action::RestoreJob(revision.restored_jobs));
+    }
     if revision.status.changes.contains_key(&revision.status.done) {
         return await_services(revision, observed);
     }

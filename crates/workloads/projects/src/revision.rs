@@ -1,9 +1,9 @@
 //! An accepted manifest, and what has happened to it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use proffer_marathon::project::{Rollout, RolloutRequest};
+use proffer_marathon::project::{Prune, Rollout, RolloutRequest};
 use proffer_marathon::status::Changed;
 use proffer_marathon::{Invalid, PathId, Spec, Tree, Version};
 use proffer_types::{canonical, text};
@@ -11,10 +11,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::handover::Suspension;
-use crate::{Manifest, Stage, Work};
+use crate::release::Watch;
+use crate::{Manifest, Release, Secrets, Stage, Work};
 
 /// Release 0.5 reads and writes this record too, until an upgrade is finished.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Revision {
     pub status: Rollout,
     /// The source of `manifest`. Both are empty once the revision has ended.
@@ -30,20 +32,46 @@ pub struct Revision {
     /// The current stage's run is the first with a higher number.
     pub(crate) last_run: Option<u64>,
     /// The services that this revision or an earlier one has stopped, until a successor works.
-    #[serde(default)]
     pub(crate) suspended: BTreeMap<PathId, Suspension>,
+    /// Release 0.5 did not store it, and checked grants only at the submission.
+    pub author: Option<Author>,
+    pub secrets: Secrets,
+    pub(crate) prune: Prune,
+    /// What a rollback deploys, until the revision has ended.
+    pub restores: Option<Arc<Release>>,
+    pub(crate) restored_jobs: usize,
+    /// Until it is known whether the revision works, and it has pruned.
+    pub(crate) watch: Option<Watch>,
+    pub(crate) has_worked: bool,
+}
+
+/// An account, root or an anonymous caller.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Author {
+    pub name: String,
+    /// The number of its `CallerKind`.
+    pub kind: u32,
 }
 
 /// A request to deploy a project.
 #[derive(Debug, Default)]
 pub struct Submission {
     pub request: RolloutRequest,
-    pub author: String,
+    /// The author, for messages.
+    pub shown_author: String,
+    pub author: Option<Author>,
     pub force: bool,
     pub generation: u16,
+    /// Whether it has all of the project. The client of release 0.5 stores the secrets itself, so its revisions are not kept.
+    pub is_whole: bool,
+    pub secrets: Secrets,
+    pub prune: Prune,
+    /// The ids of the services and jobs to prune.
+    pub orphans: BTreeSet<String>,
+    pub restores: Option<Arc<Release>>,
 }
 
-/// A fact about the current stage.
+/// A fact about a revision's progress.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fact {
     /// Its job is defined, and had this many runs then.
@@ -61,20 +89,50 @@ pub enum Fact {
     Failed(String),
     /// These suspended services need not be resumed.
     Released(Vec<PathId>),
+    Published(String),
+    /// No definition needs a former value of this secret any more.
+    Settled(String),
+    /// With the reason if it was refused, which must not keep the services from being restored.
+    JobRestored(Option<String>),
+    Pruned(String),
+    NotPruned(String),
+    /// Its services will not work as it has deployed them.
+    Abandoned(String),
+    /// It has worked, and has nothing more to prune.
+    Concluded,
 }
 
 impl Revision {
     /// # Errors
     /// The request is no valid [`Manifest`].
     pub fn new(group: &PathId, submission: Submission) -> Result<Self, Invalid> {
-        let Submission { request, author, force, generation } = submission;
+        let Submission { request, secrets, prune, restores, .. } = submission;
+        let manifest = Manifest::parse(group, &request)?;
+        let migrations = manifest.migrations().map(|it| &it.definition.job);
+        let jobs = migrations.chain(restores.iter().flat_map(|it| &it.jobs).map(|(job, _)| job));
+        let named = || manifest.apps().flat_map(|(_, it)| it.ports()).map(|it| it.service_port).collect();
+        let chosen_ports = restores.as_ref().map_or_else(named, |it| it.chosen_ports.clone());
+        let watch = Watch { jobs: jobs.map(|it| it.id.clone()).collect(), chosen_ports, ..Watch::default() };
+        let values = Vec::from_iter(secrets.supplied.iter().map(|(name, it)| (name, &it.digest)));
+        let restored = restores.as_ref().map(|it| it.id);
+        let content = json!([request.steps, request.optional, request.pull, values, prune, restored]);
         Ok(Self {
-            status: Rollout { author, steps: request.steps.len(), ..Rollout::default() },
-            manifest: Arc::new(Manifest::parse(group, &request)?),
-            digest: text::hex(&canonical::digest(&json!([request.steps, request.optional]).to_string())),
+            status: Rollout {
+                author: submission.shown_author,
+                steps: request.steps.len(),
+                to_prune: submission.orphans,
+                ..Rollout::default()
+            },
+            manifest: Arc::new(manifest),
+            digest: text::hex(&canonical::digest(&content.to_string())),
             request: Arc::new(request),
-            force,
-            generation,
+            force: submission.force,
+            generation: submission.generation,
+            author: submission.author,
+            watch: submission.is_whole.then_some(watch),
+            secrets,
+            prune,
+            restores,
             ..Self::default()
         })
     }
@@ -91,7 +149,10 @@ impl Revision {
 
     /// Whether the planner will never have anything to do for it.
     pub fn is_settled(&self) -> bool {
-        !self.status.is_active() && self.suspended.is_empty()
+        !self.status.is_active()
+            && self.suspended.is_empty()
+            && self.secrets.displaced.is_empty()
+            && self.watch.is_none()
     }
 
     pub(crate) fn record(&mut self, fact: Fact) {
@@ -103,7 +164,23 @@ impl Revision {
             Fact::Started { job, run } => _ = self.status.runs.insert(self.status.done, (job, run)),
             Fact::Notice(text) => self.status.warnings.push(text),
             Fact::Complete => (self.status.done, self.last_run) = (self.status.done + 1, None),
-            Fact::Failed(why) => self.status.error = Some(why),
+            Fact::Failed(why) => {
+                (self.status.error, self.watch) = (Some(why), None);
+                self.status.to_prune.clear();
+            }
+            Fact::Published(name) => self.secrets.record_published(&name),
+            Fact::Settled(name) => _ = self.secrets.displaced.remove(&name),
+            Fact::JobRestored(warning) => {
+                self.restored_jobs += 1;
+                self.status.warnings.extend(warning);
+            }
+            Fact::Pruned(id) => self.status.pruned.extend(self.status.to_prune.take(&id)),
+            Fact::NotPruned(why) => self.stop_pruning(why),
+            Fact::Abandoned(why) => {
+                self.stop_pruning(why);
+                self.watch = None;
+            }
+            Fact::Concluded => self.watch = None,
             Fact::Released(ids) => ids.iter().for_each(|id| _ = self.suspended.remove(id)),
         }
         if self.status.done == self.status.steps {
@@ -112,7 +189,14 @@ impl Revision {
             jobs.flat_map(|it| &it.suspend).for_each(|id| _ = self.suspended.remove(id));
         }
         if !self.status.is_active() {
-            (self.request, self.manifest, self.deployed) = Default::default();
+            (self.request, self.manifest, self.deployed, self.restores) = Default::default();
+            self.secrets.unpublished.clear();
+        }
+    }
+
+    fn stop_pruning(&mut self, why: String) {
+        if !std::mem::take(&mut self.status.to_prune).is_empty() {
+            self.status.prune_error = Some(why);
         }
     }
 
@@ -122,6 +206,9 @@ impl Revision {
         self.deployed =
             own.map(|it| (it.id().clone(), (it.last_config_change_at, it.spec.instances() > 0))).collect();
         self.suspended.retain(|id, _| self.deployed.get(id).is_none_or(|(_, has_instances)| *has_instances));
+        if let Some(watch) = &mut self.watch {
+            watch.services.extend(self.deployed.iter().map(|(id, (config, _))| (id.clone(), *config)));
+        }
         self.status.changes.insert(self.status.done, changed);
         if self.status.done + 1 == self.status.steps {
             self.record(Fact::Complete);

@@ -6,14 +6,34 @@ use std::sync::Arc;
 use proffer_deployments::{Deployment, Desired};
 use proffer_marathon::project::Rollout;
 use proffer_marathon::status::Changed;
-use proffer_marathon::{PathId, Tree};
+use proffer_marathon::{PathId, Spec, Tree};
 
 use crate::handover::Suspension;
-use crate::{Action, Fact, Manifest, Revision, Step};
+use crate::{Action, Fact, Manifest, Observed, Release, Revision, Step, release};
 
-/// The newest revision of each project, by group. A clone shares everything.
+/// How many releases of a project are kept.
+const RELEASES_MAX: usize = 10;
+
+type ByGroup<T> = Arc<BTreeMap<PathId, Arc<T>>>;
+
+/// The state of each project, by group. A clone shares everything.
 #[derive(Clone, Debug, Default)]
-pub struct Projects(Arc<BTreeMap<PathId, Arc<Revision>>>);
+pub struct Projects {
+    /// The newest.
+    revisions: ByGroup<Revision>,
+    /// Oldest first.
+    releases: ByGroup<Vec<Arc<Release>>>,
+}
+
+/// The records to write or delete.
+fn writes<'a, T>(old: &'a ByGroup<T>, new: &'a ByGroup<T>) -> Vec<(&'a PathId, Option<&'a T>)> {
+    if Arc::ptr_eq(old, new) {
+        return Vec::new();
+    }
+    let changed = new.iter().filter(|(group, new)| old.get(*group).is_none_or(|it| !Arc::ptr_eq(it, new)));
+    let removed = old.keys().filter(|group| !new.contains_key(*group));
+    changed.map(|(group, it)| (group, Some(&**it))).chain(removed.map(|group| (group, None))).collect()
+}
 
 /// An accepted change of services.
 #[derive(Debug)]
@@ -26,7 +46,7 @@ pub struct Write<'a> {
 }
 
 impl Projects {
-    pub fn load(stored: BTreeMap<PathId, Revision>) -> Self {
+    pub fn load(stored: BTreeMap<PathId, Revision>, releases: BTreeMap<PathId, Vec<Arc<Release>>>) -> Self {
         let parse = |(group, mut revision): (PathId, Revision)| {
             match Manifest::parse(&group, &revision.request) {
                 Ok(manifest) => revision.manifest = Arc::new(manifest),
@@ -35,44 +55,100 @@ impl Projects {
             }
             (group, Arc::new(revision))
         };
-        Self(Arc::new(stored.into_iter().map(parse).collect()))
+        Self {
+            revisions: Arc::new(stored.into_iter().map(parse).collect()),
+            releases: Arc::new(releases.into_iter().map(|(group, all)| (group, Arc::new(all))).collect()),
+        }
     }
 
     pub fn get(&self, group: &PathId) -> Option<&Arc<Revision>> {
-        self.0.get(group)
+        self.revisions.get(group)
     }
 
     pub fn all(&self) -> impl Iterator<Item = (&PathId, &Arc<Revision>)> {
-        self.0.iter()
+        self.revisions.iter()
     }
 
-    /// The records to write or delete.
-    pub fn writes_since<'a>(&'a self, old: &'a Self) -> Vec<(&'a PathId, Option<&'a Revision>)> {
-        if Arc::ptr_eq(&self.0, &old.0) {
-            return Vec::new();
-        }
-        let changed = self.all().filter(|(group, new)| old.get(group).is_none_or(|it| !Arc::ptr_eq(it, new)));
-        let removed = old.0.keys().filter(|group| self.get(group).is_none());
-        changed.map(|(group, it)| (group, Some(&**it))).chain(removed.map(|group| (group, None))).collect()
+    /// Oldest first.
+    pub fn releases(&self, group: &PathId) -> &[Arc<Release>] {
+        self.releases.get(group).map_or(&[], |all| all)
+    }
+
+    pub fn changed_revisions<'a>(&'a self, old: &'a Self) -> Vec<(&'a PathId, Option<&'a Revision>)> {
+        writes(&old.revisions, &self.revisions)
+    }
+
+    pub fn changed_releases<'a>(&'a self, old: &'a Self) -> Vec<(&'a PathId, Option<&'a Vec<Arc<Release>>>)> {
+        writes(&old.releases, &self.releases)
+    }
+
+    /// The newest release, unless a later revision or a user has changed the project.
+    pub fn current_release(&self, group: &PathId, tree: &Tree) -> Option<&Arc<Release>> {
+        let id = self.get(group)?.status.id;
+        self.releases(group).last().filter(|it| it.confirmed == id && it.is_in(tree))
+    }
+
+    /// The release that a rollback restores by default.
+    pub fn previous_release(&self, group: &PathId, tree: &Tree) -> Option<&Arc<Release>> {
+        self.releases(group).iter().nth_back(usize::from(self.current_release(group, tree).is_some()))
+    }
+
+    /// The hidden copy that the tasks of a definition get in place of the secret `name` of `role`.
+    pub fn secret_copy(&self, spec: &Spec, role: &str, name: &str) -> Option<&String> {
+        let secrets = &self.get(&spec.id().parent())?.secrets;
+        secrets.copy_for(spec, name).filter(|_| spec.id().top().name() == role)
+    }
+
+    /// The hidden copies that a project still needs.
+    pub fn secret_copies(&self, group: &PathId) -> BTreeSet<&String> {
+        let released = self.releases(group).iter().flat_map(|it| it.secrets.values()).map(|it| &it.copy);
+        self.get(group).into_iter().flat_map(|it| it.secrets.copies()).chain(released).collect()
     }
 
     fn get_mut(&mut self, group: &PathId) -> Option<&mut Revision> {
-        Arc::make_mut(&mut self.0).get_mut(group).map(Arc::make_mut)
+        Arc::make_mut(&mut self.revisions).get_mut(group).map(Arc::make_mut)
     }
 
     /// Replaces the project's revision. An equal one is joined instead, if it is active or its id is above `since`.
-    pub fn submit(&mut self, group: PathId, mut new: Revision, since: u64, now: u64) -> Rollout {
-        new.status.id = now;
+    pub fn submit(
+        &mut self,
+        group: PathId,
+        mut new: Revision,
+        since: u64,
+        observed: Observed<'_>,
+    ) -> Rollout {
+        self.keep_release(&group, observed);
+        new.status.id = observed.now;
         if let Some(last) = self.get(&group) {
             if last.digest == new.digest && (last.status.is_active() || last.status.id > since) {
                 return last.status.clone();
             }
-            new.status.id = now.max(last.status.id + 1);
+            new.status.id = observed.now.max(last.status.id + 1);
             new.suspended.clone_from(&last.suspended);
+            new.secrets.displaced.clone_from(&last.secrets.displaced);
         }
+        new.secrets.displace(&group, &new.manifest, observed.desired);
         let status = new.status.clone();
-        Arc::make_mut(&mut self.0).insert(group, Arc::new(new));
+        Arc::make_mut(&mut self.revisions).insert(group, Arc::new(new));
         status
+    }
+
+    /// Keeps the newest revision as a release, if it works. That is read here, because images' digests arrive with commits.
+    pub fn keep_release(&mut self, group: &PathId, observed: Observed<'_>) {
+        let deployed = self.get(group).filter(|it| !it.status.is_active() && !it.has_worked);
+        let works = |it: &&Arc<Revision>| {
+            it.watch.as_ref().is_some_and(|it| release::works(it, observed) == Ok(true))
+        };
+        let Some(mut new) = deployed.filter(works).and_then(|it| Release::of(group, it, observed)) else {
+            return;
+        };
+        let all = Arc::make_mut(Arc::make_mut(&mut self.releases).entry(group.clone()).or_default());
+        if let Some(same) = all.pop_if(|last| last.has_content_of(&new)) {
+            new.id = same.id;
+        }
+        all.push(Arc::new(new));
+        all.drain(..all.len().saturating_sub(RELEASES_MAX));
+        self.get_mut(group).expect("it was just read").has_worked = true;
     }
 
     pub fn record(&mut self, group: &PathId, fact: Fact) {
@@ -94,6 +170,10 @@ impl Projects {
                 changed.services.retain(|id| remove.iter().all(|it| it.as_str() != id));
                 revision.record_deployment(write.after, changed);
             }
+            Action::Prune(ids) => {
+                revision.status.kept_volumes.extend(changed.kept_volumes);
+                ids.iter().for_each(|id| revision.record(Fact::Pruned(id.to_string())));
+            }
             _ => {}
         }
     }
@@ -110,6 +190,9 @@ impl Projects {
                 let verb = if new.is_some() { "changed" } else { "removed" };
                 warnings.extend(self.end(&group, format!("{author} has {verb} {id} meanwhile")));
             }
+            if new.is_some() {
+                warnings.extend(self.spare(&group, id.as_str(), author));
+            }
             // The user has chosen its size, or has confirmed the size of 0.
             let [before, after] = [old, new].map(|it| it.map(|it| it.spec.instances()));
             let is_sized = write.deployment.reverts.is_none() && (old == new || before != after);
@@ -125,28 +208,40 @@ impl Projects {
         warnings
     }
 
-    /// The project whose active revision has this job.
+    /// The project whose revision could still define, run or prune this job.
     pub fn of_job(&self, job: &str) -> Option<PathId> {
         let group: PathId = job.rsplit_once('.')?.0.replace('.', "/").parse().ok()?;
-        self.get(&group)?.manifest.migrations().any(|it| it.definition.job.id == job).then_some(group)
+        let revision = self.get(&group)?;
+        let restored = revision.restores.iter().flat_map(|it| &it.jobs).map(|(it, _)| it);
+        let mut own = revision.manifest.migrations().map(|it| &it.definition.job).chain(restored);
+        (own.any(|it| it.id == job) || revision.status.to_prune.contains(job)).then_some(group)
     }
 
-    /// Ends the revision that could undo a user's write to a job. Returns a warning.
+    /// Keeps a revision from undoing a user's write to a job. Returns a warning.
     pub fn overrule_job(&mut self, job: &str, author: &str) -> Option<String> {
-        self.end(&self.of_job(job)?, format!("{author} has changed or removed the job {job} meanwhile"))
+        let group = self.of_job(job)?;
+        let why = format!("{author} has changed or removed the job {job} meanwhile");
+        self.spare(&group, job, author).or_else(|| self.end(&group, why))
     }
 
-    /// Deletes the ended revisions in a group that was removed.
-    pub fn forget(&mut self, removed: &PathId, may_change: impl Fn(&PathId) -> bool) {
-        for group in self.inside(removed).into_iter().filter(may_change) {
-            if !self.0[&group].status.is_active() {
-                Arc::make_mut(&mut self.0).remove(&group);
-            }
-        }
+    /// Keeps a service or job that a user has written from being pruned. Returns a warning.
+    fn spare(&mut self, group: &PathId, id: &str, author: &str) -> Option<String> {
+        self.get(group).filter(|it| it.status.to_prune.contains(id))?;
+        let status = &mut self.get_mut(group)?.status;
+        status.to_prune.remove(id);
+        status.warnings.push(format!("{id} is not pruned, because {author} has changed it meanwhile"));
+        Some(format!("this change keeps the project {group} from pruning {id}"))
     }
 
-    fn inside(&self, outer: &PathId) -> Vec<PathId> {
-        let near = self.0.range(outer.clone()..).map(|(group, _)| group);
+    /// Deletes a project's revision and releases.
+    pub fn forget(&mut self, group: &PathId) {
+        Arc::make_mut(&mut self.revisions).remove(group);
+        Arc::make_mut(&mut self.releases).remove(group);
+    }
+
+    /// The projects that are in a group, or are that group.
+    pub fn inside(&self, outer: &PathId) -> Vec<PathId> {
+        let near = self.revisions.range(outer.clone()..).map(|(group, _)| group);
         let near = near.take_while(|group| group.as_str().starts_with(outer.as_str()));
         near.filter(|group| *group == outer || group.is_child_of(outer)).cloned().collect()
     }

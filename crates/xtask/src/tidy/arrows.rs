@@ -35,10 +35,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-records", "types wire"),
     ("proffer-pages", "types packages records marathon jobs"),
     ("proffer-queries", "types wire registry broker records pages"),
-    (
-        "proffer-web",
-        "types packages support wire identity broker client records pages marathon jobs compose queries",
-    ),
+    ("proffer-web", "types packages support wire identity broker client records pages marathon jobs queries"),
     ("proffer-mesos", "types wire mesos-wire registry queries web marathon"),
     (
         "proffer-services",

@@ -66,6 +66,17 @@ pub(crate) async fn call<T: DeserializeOwned>(cluster: &Cluster, request: Reques
     serde_json::from_slice(&response.body).map_err(malformed)
 }
 
+/// As [`call`]; `None` if the object or the route does not exist.
+pub(super) async fn find<T: DeserializeOwned>(
+    cluster: &Cluster,
+    request: Request,
+) -> Result<Option<T>, Failure> {
+    match call(cluster, request).await {
+        Err(failure) if failure.code == Code::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
 fn malformed(error: serde_json::Error) -> Failure {
     Failure::new(
         Code::Failed,
@@ -152,7 +163,7 @@ fn refusal(response: &Response) -> Failure {
     match body["deployments"][0]["id"].as_str() {
         Some(id) => failure
             .next(format!("`proffer deployment show {}` shows its progress; --force replaces it", clean(id))),
-        None => failure,
+        None => failure.next(body["advice"].as_str().map(clean).unwrap_or_default()),
     }
 }
 

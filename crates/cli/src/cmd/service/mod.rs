@@ -11,6 +11,7 @@ mod wait;
 
 use std::io::Read;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use proffer_client::api::Request;
 use proffer_marathon::preview::Preview;
@@ -19,11 +20,10 @@ use proffer_marathon::status::{
 };
 use proffer_marathon::{PathId, limits};
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::api::request;
 use self::compose::files::{self, Definition};
-use self::compose::removal::Parts;
 use super::Cluster;
 use crate::args::Format;
 use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, RemoveArgs, ServiceVerb, WaitArgs};
@@ -90,19 +90,20 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             )
             .await;
         }
-        ServiceVerb::Rollback { id, earlier, change } => {
+        ServiceVerb::Rollback { id, earlier, change, yes } => {
             let mut request = post(&id.service, "::rollback", change);
             if let Some(version) = earlier {
                 request = request.with_json(json!({"version": version}).to_string());
             }
-            return report(
-                cluster,
-                api::about(cluster, &id.service, request).await?,
-                "rolling back",
-                change.wait,
-                out,
-            )
-            .await;
+            return match api::about(cluster, &id.service, request).await {
+                // That is also the response for a group.
+                Err(failure) if failure.code == Code::Conflict => {
+                    Box::pin(compose::roll_back(cluster, &id.service, earlier, (change, yes), out))
+                        .await?
+                        .ok_or(failure)
+                }
+                other => report(cluster, other?, "rolling back", change.wait, out).await,
+            };
         }
         ServiceVerb::Remove(args) => return Box::pin(remove(cluster, &args, out)).await,
         ServiceVerb::Wipe { id, instances, yes } => wipe(cluster, &id.service, &instances, yes, out).await?,
@@ -177,29 +178,48 @@ fn post(id: &PathId, action: &str, change: ChangeArgs) -> Request {
 
 async fn remove(cluster: &Cluster, args: &RemoveArgs, out: &Out) -> Result<u8, Failure> {
     let id = &args.id.service;
-    let parts = if args.recursive { Parts::find(cluster, id).await? } else { Parts::default() };
-    let request = request("DELETE", &format!("services{id}?force=true&recursive={}", args.recursive));
-    let changed = match api::about(cluster, id, request).await {
-        Err(failure) if failure.code == Code::Conflict && !args.recursive => {
-            return Err(failure.next(format!("proffer service remove --recursive {id}")));
-        }
-        // A project whose first job failed has no service yet.
-        Err(failure) if failure.code == Code::NotFound && !parts.jobs.is_empty() => Changed::default(),
-        other => other?,
+    let query = format!("force=true&recursive={}&networks=true", args.recursive);
+    let mut record: Value =
+        match api::about(cluster, id, request("DELETE", &format!("services{id}?{query}"))).await {
+            Err(failure) if failure.code == Code::Conflict && !args.recursive => {
+                return Err(failure.next(format!("proffer service remove --recursive {id}")));
+            }
+            other => other?,
+        };
+    let mut list = |key| {
+        let found = record.as_object_mut().and_then(|it| it.remove(key)).unwrap_or_default();
+        serde_json::from_value::<Vec<String>>(found).unwrap_or_default()
     };
-    let jobs = parts.remove_jobs(cluster).await?;
-    let mut record = json!(changed);
+    let (jobs, networks) = (list("removed_jobs"), list("removed_networks"));
+    let changed: Changed = serde_json::from_value(record.clone()).unwrap_or_default();
     record["removed_jobs"] = json!(jobs);
-    announce(
-        &changed,
-        &record,
-        "removed",
-        jobs.iter().map(|id| format!("job {} removed", clean(id))).collect(),
-        out,
-    )?;
+    let lines = jobs.iter().map(|id| format!("job {} removed", clean(id))).collect();
+    announce(&changed, &record, "removed", lines, out)?;
     let code = if args.wait.wait { wait::wait(cluster, &changed, args.wait.timeout).await? } else { 0 };
-    parts.remove_networks(cluster, id).await;
+    await_networks(cluster, &networks).await;
     Ok(code)
+}
+
+/// The daemon removes a project's network once its last task has ended.
+async fn await_networks(cluster: &Cluster, names: &[String]) {
+    let deadline = Instant::now() + Duration::from_secs(30);
+    for full in names {
+        let (team, name) = full.split_once('/').unwrap_or_default();
+        while let Ok(all) = cluster.admin.networks().await {
+            if !all.iter().any(|it| it.team == team && it.name == name) {
+                if !cluster.quiet {
+                    tell!("network {} removed", clean(name));
+                }
+                break;
+            } else if Instant::now() > deadline {
+                crate::render::warn(&format!(
+                    "tasks still run in the network {name}; if it stays, run `proffer network remove {full}`"
+                ));
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
 }
 
 async fn wipe(

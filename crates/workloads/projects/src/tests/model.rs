@@ -10,13 +10,15 @@ use proffer_deployments::{
     Actual, Deployment, Desired, Group, Offer, Owner, Refusal, Report, Request, State, TaskId,
 };
 use proffer_jobs::{Jobs, Room, Task, TaskName, Tasks, Zones};
-use proffer_marathon::project::{self, Rollout, RolloutRequest};
+use proffer_marathon::project::{self, Prune, Rollout, RolloutRequest};
 use proffer_marathon::{Edit, PathId, Spec, labels, parse_app};
 use serde_json::{Value, json};
 
 use crate::*;
 
 const AGENT: AgentId = AgentId(0);
+/// The project's secret.
+pub(super) const KEY: &str = "shop-key";
 
 pub(super) fn shop() -> PathId {
     "/shop".parse().unwrap()
@@ -33,6 +35,17 @@ pub(super) fn app(name: &str, cmd: &str) -> Value {
         app["labels"][format!("{}/data", labels::VOLUME)] = json!("shop__data");
     }
     app
+}
+
+/// An app that needs the value `key` of the project's secret.
+pub(super) fn with_key(mut app: Value, key: &str) -> Value {
+    (app["secrets"], app["env"]) = (json!({"key": {"source": KEY}}), json!({"KEY": {"secret": "key"}}));
+    app["labels"][labels::CONTENT] = key.into();
+    app
+}
+
+pub(super) fn key_of(spec: &Spec) -> Option<&String> {
+    spec.labels().get(labels::CONTENT)
 }
 
 pub(super) fn spec(app: &Value) -> Spec {
@@ -69,6 +82,10 @@ pub(super) struct Model {
     step: Option<(Step, Option<Fact>)>,
     /// The commands of all migrations that were started.
     pub migrations: Vec<String>,
+    /// With the hidden copies. A value that starts with `put` is a user's.
+    pub secrets: BTreeMap<String, String>,
+    /// Whether the author of the revisions has lost their grants.
+    pub is_revoked: bool,
 }
 
 impl Model {
@@ -94,14 +111,16 @@ impl Model {
             instances,
             step,
             migrations,
+            secrets: BTreeMap::new(),
+            is_revoked: false,
         };
         model.run_services();
         model
     }
 
-    fn observed(&self) -> Observed<'_> {
+    pub(super) fn observed(&self) -> Observed<'_> {
         let Self { projects, desired, actual, jobs, tasks, .. } = self;
-        Observed { projects, desired, actual, jobs, tasks, generation: self.generation }
+        Observed { projects, desired, actual, jobs, tasks, generation: self.generation, now: self.now }
     }
 
     pub(super) fn status(&self) -> Rollout {
@@ -116,21 +135,78 @@ impl Model {
 
     /// As `proffer service add --force`. With `replaces`, the former writer of the volume is removed too.
     pub(super) fn add(&mut self, steps: Vec<project::Step>, replaces: bool) {
+        self.submit(steps, replaces, Prune::Never, None);
+    }
+
+    /// Returns the release that it restores.
+    pub(super) fn roll_back(&mut self) -> Option<Arc<Release>> {
+        let release = self.projects.previous_release(&shop(), self.desired.tree()).cloned()?;
+        let step =
+            project::Step::Deploy(release.specs(self.desired.tree()).iter().map(Spec::to_json).collect());
+        self.submit(vec![step], false, Prune::WhenHealthy, Some(Arc::clone(&release)));
+        Some(release)
+    }
+
+    pub(super) fn submit(
+        &mut self,
+        steps: Vec<project::Step>,
+        replaces: bool,
+        prune: Prune,
+        restores: Option<Arc<Release>>,
+    ) {
         let mut request = RolloutRequest { steps, ..RolloutRequest::default() };
-        let stages = Manifest::parse(&shop(), &request).unwrap().stages;
-        let parts = Group { apps: stages.iter().flat_map(|it| it.work.specs()).collect(), jobs: Vec::new() };
-        let project = Project { group: &shop(), desired: &self.desired, actual: &self.actual };
+        let (group, manifest) = (shop(), Manifest::parse(&shop(), &request).unwrap());
+        let parts = Group { apps: manifest.apps().map(|(_, it)| it).collect(), jobs: Vec::new() };
+        let project = Project { group: &group, desired: &self.desired, actual: &self.actual };
         for old in project.plan(&Default::default(), &parts, |_| Vec::new()).unwrap().suspend {
-            request
-                .suspend
-                .insert(old, stages.iter().position(|it| it.work.specs()[0].is_resident()).unwrap());
+            let stage = manifest.taker(&self.desired.tree().get(&old).unwrap().spec);
+            request.suspend.insert(old, stage);
         }
         if replaces {
             request.remove.clone_from(&request.suspend);
         }
-        let submission =
-            Submission { request, author: "ci".into(), force: true, generation: self.generation };
-        self.projects.submit(shop(), Revision::new(&shop(), submission).unwrap(), u64::MAX, self.now);
+        let spared = restores.as_ref().map(|it| it.spared.clone()).unwrap_or_default();
+        let Orphans { services, jobs, .. } = manifest.orphans(&group, &spared, self.observed(), |_| true);
+        let orphans =
+            services.iter().map(PathId::to_string).chain(jobs).filter(|_| prune != Prune::Never).collect();
+        let key = manifest.apps().find_map(|(_, it)| key_of(it));
+        let secrets = key.map(|it| self.supply(it)).unwrap_or_default();
+        let (generation, force, is_whole) = (self.generation, true, true);
+        let submission = Submission {
+            request,
+            force,
+            generation,
+            is_whole,
+            secrets,
+            prune,
+            orphans,
+            restores,
+            ..Default::default()
+        };
+        let mut projects = self.projects.clone();
+        projects.submit(shop(), Revision::new(&group, submission).unwrap(), u64::MAX, self.observed());
+        let used = projects.secret_copies(&group);
+        self.secrets.retain(|name, _| name == KEY || used.contains(name));
+        self.projects = projects;
+    }
+
+    fn supply(&mut self, key: &str) -> Secrets {
+        self.now += 1;
+        let (mut secrets, copy, former) =
+            (Secrets::default(), format!("copy-{key}"), format!("former-{}", self.now));
+        self.secrets.insert(copy.clone(), key.into());
+        secrets.supplied.insert(KEY.into(), Supplied { copy, digest: key.into() });
+        let present = self.secrets.get(KEY).cloned();
+        if present.as_deref() != Some(key) {
+            secrets.unpublished.insert(KEY.into(), present.as_ref().map(|_| former.clone()));
+            self.secrets.extend(present.map(|value| (former, value)));
+        }
+        secrets
+    }
+
+    /// The value of the secret that a new task of this definition gets.
+    pub(super) fn key_for(&self, spec: &Spec) -> &String {
+        &self.secrets[self.projects.secret_copy(spec, "shop", KEY).map_or(KEY, String::as_str)]
     }
 
     fn request(&mut self, named: Vec<PathId>) -> Request {
@@ -179,7 +255,10 @@ impl Model {
     /// Loses the current step, and reads the projects from their records.
     pub(super) fn fail_over(&mut self) {
         let stored = serde_json::to_string(&BTreeMap::from_iter(self.projects.all())).unwrap();
-        (self.projects, self.step) = (Projects::load(serde_json::from_str(&stored).unwrap()), None);
+        let releases = json!({"/shop": self.projects.releases(&shop())});
+        self.projects =
+            Projects::load(serde_json::from_str(&stored).unwrap(), serde_json::from_value(releases).unwrap());
+        self.step = None;
     }
 
     /// Plans a step, or makes one of its writes.
@@ -188,15 +267,20 @@ impl Model {
             self.step = plan(&shop(), &self.observed()).map(|step| (step, None));
             return;
         };
+        let fact = fact.or_else(|| step.refused("denied".into()).filter(|_| self.is_revoked));
         match (
             fact.map_or_else(|| step.action.clone(), Action::Record),
             step.revision.stage().map(|it| &it.work),
         ) {
             (Action::Record(fact), _) => self.projects.record(&step.group, fact),
             (Action::Deploy { remove }, Some(work)) => {
+                let tree = self.desired.tree().clone();
                 self.edit(Some(&step), work.specs().iter().map(|it| it.id().clone()).collect(), |edit| {
                     remove.iter().for_each(|id| _ = edit.remove(id));
-                    work.specs().iter().for_each(|spec| edit.put(spec.clone()));
+                    match &step.revision.restores {
+                        Some(release) => release.restore(work.specs(), &tree, edit),
+                        None => work.specs().iter().for_each(|spec| edit.put(spec.clone())),
+                    }
                 });
             }
             (Action::DefineJob, Some(Work::Job(job))) => {
@@ -204,6 +288,34 @@ impl Model {
                 let last_run = entry.runs().map(|it| it.number).max().unwrap_or(0);
                 self.jobs.set(&entry.id().into(), Some(Arc::new(entry)));
                 self.step = Some((step, Some(Fact::Defined { last_run, warning: None })));
+            }
+            (Action::PublishSecret(name), _) => {
+                self.secrets
+                    .insert(name.clone(), self.secrets[&step.revision.secrets.supplied[&name].copy].clone());
+                self.step = Some((step, Some(Fact::Published(name))));
+            }
+            (Action::SettleSecret { name, restore, published }, _) => {
+                let is_own = published.iter().any(|it| self.secrets[it] == self.secrets[&name]);
+                let former = restore.filter(|_| is_own).map(|it| self.secrets[&it].clone());
+                self.secrets.extend(former.map(|value| (name.clone(), value)));
+                self.step = Some((step, Some(Fact::Settled(name))));
+            }
+            (Action::KeepRelease, _) => {
+                let mut projects = self.projects.clone();
+                projects.keep_release(&step.group, self.observed());
+                self.projects = projects;
+            }
+            (Action::RestoreJob(index), _) => {
+                let job = step.revision.restores.as_ref().unwrap().jobs[index].0.clone();
+                let definition =
+                    proffer_jobs::Definition::new(job, proffer_types::Role::new("shop").unwrap());
+                let entry = self.jobs.define(definition, None, self.now).unwrap();
+                self.jobs.set(&entry.id().into(), Some(Arc::new(entry)));
+                self.step = Some((step, Some(Fact::JobRestored(None))));
+            }
+            (Action::PruneJob(job), _) => {
+                assert!(self.jobs.get(&job).unwrap().active.is_empty(), "a migration is killed");
+                self.jobs.set(&job.into(), None);
             }
             (Action::StartJob(job), _) => self.start(&job),
             _ => self.edit(Some(&step), Vec::new(), |edit| step.resize(edit)),
@@ -273,6 +385,13 @@ impl Model {
                     "the volume has two writers"
                 );
                 self.masters.reserved.insert((AGENT, binding.owner.holder()), task.resources.clone());
+            }
+            if let Some(key) = key_of(spec) {
+                let given = self.key_for(spec);
+                assert!(
+                    given == key || given.starts_with("put"),
+                    "a task gets the secret {given} of another revision"
+                );
             }
             let state = if cmd(spec).starts_with("bad") { State::Failed } else { State::Running };
             self.instances.insert(task.id.clone(), (spec.clone(), task.resources.clone(), state));

@@ -1,7 +1,9 @@
-use proffer_marathon::project::RolloutRequest;
+use proffer_marathon::labels;
+use proffer_marathon::project::{Prune, RolloutRequest, Step};
+use serde_json::json;
 
-use super::model::{Model, app, deploy, id, migrate, shop, spec};
-use crate::Manifest;
+use super::model::{KEY, Model, app, deploy, id, migrate, shop, spec, with_key};
+use crate::{Manifest, bridge_segments};
 
 fn deployed() -> Model {
     let mut model = Model::new();
@@ -95,7 +97,6 @@ fn a_manifest_stays_in_its_group() {
     let request = |step| RolloutRequest { steps: vec![deploy("web", "v1"), step], ..Default::default() };
     let outside = RolloutRequest { remove: [(id("/ads/web"), 0)].into(), ..request(deploy("db", "v1")) };
     for (request, cause) in [
-        (request(deploy("web", "v2")), "defined twice"),
         (request(deploy("/ads/web", "v1")), "/ads/web"),
         (request(migrate("inner.job", "v1")), "must be in the group"),
         (outside, "must be in the group"),
@@ -103,4 +104,121 @@ fn a_manifest_stays_in_its_group() {
         let message = Manifest::parse(&shop(), &request).unwrap_err().to_string();
         assert!(message.contains(cause), "{message}");
     }
+}
+
+fn web(cmd: &str, key: &str) -> Step {
+    Step::Deploy(vec![with_key(app("web", cmd), key)])
+}
+
+#[test]
+fn a_failed_release_leaves_the_old_one_its_secret() {
+    for (migration, cmd, put) in [("bad", "v2", None), ("v2", "bad", None), ("bad", "v2", Some("put"))] {
+        let mut model = Model::new();
+        model.add(vec![web("v1", "old")], false);
+        model.settle();
+        let old = model.desired.tree().get(&id("web")).unwrap().spec.clone();
+        model.add(vec![migrate("migrate", migration), web(cmd, "new")], false);
+        model.work();
+        assert_eq!([&model.secrets[KEY], model.key_for(&old)], ["new", "old"]);
+        model.secrets.extend(put.map(|it| (KEY.into(), it.into())));
+        model.settle();
+        if cmd == "bad" {
+            assert_eq!(model.key_for(&old), "old");
+            model.cancel("web");
+            model.settle();
+        }
+        assert_eq!([&model.secrets[KEY], model.key_for(&old)], [put.unwrap_or("old"); 2]);
+        assert!(model.projects.get(&shop()).unwrap().is_settled());
+    }
+}
+
+#[test]
+fn a_rollback_restores_the_last_other_revision_that_worked() {
+    let mut model = Model::new();
+    for steps in [
+        vec![deploy("db", "v1"), migrate("migrate", "v1"), web("v1", "one")],
+        vec![deploy("db2", "v2"), migrate("migrate", "v2"), deploy("cache", "v2"), web("v2", "two")],
+        vec![deploy("db2", "v2"), migrate("migrate", "bad"), deploy("cache", "v2"), web("v3", "three")],
+    ] {
+        model.submit(steps, false, Prune::WhenHealthy, None);
+        model.settle();
+    }
+    for (census, key, job) in [("cache=v2 db2=v2 web=v2", "two", "v2"), ("db=v1 web=v1", "one", "v1")] {
+        model.fail_over();
+        model.roll_back().unwrap();
+        model.settle();
+        assert_eq!([&model.census(), &model.secrets[KEY]], [census, key]);
+        assert_eq!(model.jobs.specs().map(super::model::cmd).next(), Some(job));
+    }
+    assert_eq!(model.migrations, ["v1", "v2", "bad"]);
+}
+
+#[test]
+fn pruning_waits_for_health_and_for_a_migration_and_yields_to_a_user() {
+    let mut model = migrating();
+    model.submit(vec![deploy("site", "bad")], false, Prune::WhenHealthy, None);
+    model.work();
+    assert_eq!(model.census(), "db=v1 web=v1");
+    model.submit(vec![deploy("site", "v3")], false, Prune::WhenHealthy, None);
+    model.put(spec(&app("db", "mine")));
+    model.work();
+    assert_eq!(model.census(), "db=mine site=v3");
+    assert_eq!(Vec::from_iter(model.status().to_prune), ["shop.migrate"]);
+    model.settle();
+    assert_eq!(Vec::from_iter(model.status().pruned), ["/shop/web", "shop.migrate"]);
+}
+
+#[test]
+fn a_revoked_grant_ends_a_rename_and_resumes_the_old_service() {
+    let mut model = deployed();
+    model.add(vec![deploy("db2", "v2")], false);
+    while model.census().contains("db=") {
+        model.run_project();
+        model.run_services();
+        model.run_agent();
+    }
+    model.is_revoked = true;
+    model.settle();
+    assert_eq!((&*model.census(), model.status().error), ("db=v1 web=v1", Some("denied".into())));
+}
+
+#[test]
+fn a_service_leaves_a_segment_only_after_the_old_instances_have_gone() {
+    let apps = |segments: [&str; 2]| {
+        let joined = |(name, segments): (&str, &str)| {
+            let mut app = app(name, "v1");
+            app["labels"][labels::SEGMENTS] = segments.into();
+            app["networks"] = json!([{"mode": "container", "name": "shop"}]);
+            app
+        };
+        Step::Deploy(["api", "web"].into_iter().zip(segments).map(joined).collect())
+    };
+    let mut model = Model::new();
+    model.add(vec![apps(["a", "a"])], false);
+    model.settle();
+    assert_eq!(model.census(), "api=v1 web=v1");
+    for (wanted, first) in [(["b", "b"], Some(["a,b", "a,b"])), (["a,b", "a"], None), (["b", "c"], None)] {
+        let mut request = RolloutRequest { steps: vec![apps(wanted)], ..Default::default() };
+        let manifest = Manifest::parse(&shop(), &request).unwrap();
+        bridge_segments(&mut request, &manifest, model.observed());
+        assert_eq!(request.steps, Vec::from_iter(first.into_iter().chain([wanted]).map(apps)));
+    }
+}
+
+#[test]
+fn a_service_that_a_partial_release_has_not_replaced_keeps_its_secret() {
+    let mut model = Model::new();
+    for (migration, key) in [("v1", "old"), ("bad", "new")] {
+        let db = Step::Deploy(vec![with_key(app("db", "v1"), key)]);
+        model.add(vec![db, migrate("migrate", migration), web("v1", key)], false);
+        model.settle();
+    }
+    let keys = |model: &Model| {
+        ["db", "web"].map(|name| model.key_for(&model.desired.tree().get(&id(name)).unwrap().spec).clone())
+    };
+    assert_eq!(keys(&model), ["new", "old"]);
+    model.roll_back().unwrap();
+    model.settle();
+    assert_eq!(keys(&model), ["old", "old"]);
+    assert!(model.projects.get(&shop()).unwrap().is_settled());
 }

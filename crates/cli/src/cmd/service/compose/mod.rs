@@ -1,40 +1,32 @@
-//! `proffer service add` and `convert` for a Compose project.
+//! `proffer service add`, `convert` and `rollback` for a Compose project. The daemon checks and deploys its manifest.
 
 pub(super) mod files;
-mod orphans;
-pub(super) mod removal;
 mod rollout;
-mod shared;
-mod sites;
-mod storage;
 mod survey;
 mod trees;
+mod uploads;
 
 use std::time::Duration;
 
-use proffer_client::access::{self, Order, PutSecret};
-use proffer_client::networks::{NewNetwork, admits};
 use proffer_compose::Project;
-use proffer_marathon::preview::Preview;
-use proffer_marathon::project::{Overview, PortStatus};
+use proffer_marathon::project::{DeployPlan, Overview, PortStatus, Prune};
 use proffer_marathon::status::{Changed, ServiceDetail};
-use proffer_types::Role;
-use proffer_types::access::{Permission, Protection, Subtree};
+use proffer_marathon::{PathId, Version};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use self::files::{Definition, Files};
-use self::orphans::Orphans;
-
-use self::storage::Storage;
-use super::{get, preview, submit, summary, wait};
-use crate::args::service::{AddArgs, FileArgs, WaitArgs};
-use crate::cmd::Cluster;
-use crate::cmd::auth::advice;
+use self::rollout::Followed;
+use self::uploads::Uploads;
+use super::api::{self, request};
+use super::{announce, get, summary};
+use crate::args::service::{AddArgs, ChangeArgs, FileArgs, WaitArgs};
+use crate::cmd::{Cluster, confirm};
 use crate::fail::{Code, Failure};
 use crate::render::text::clean;
-use crate::render::{self, Out, tell};
+use crate::render::{self, Out, tell, warn};
 
 /// The result of adding a project.
 #[derive(Serialize)]
@@ -76,117 +68,132 @@ pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
     out.document(&group)
 }
 
-pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> Result<Done, Failure> {
-    let query = format!("&pull={}", args.pull);
-    let AddArgs { change, prune, .. } = *args;
-    let draft = files.translate()?;
-    let advise = |failure: Failure| {
-        match failure.code {
-        Code::Denied if draft.group.parent().is_root() => failure.next(format!(
-            "the project's name is its role; to use another, add --project ROLE/{}, or --team ROLE with `proffer apply`",
-            draft.name()
-        )),
-        _ => failure,
+fn old_daemon() -> Failure {
+    Failure::new(Code::Conflict, "this proffer-services is too old to deploy a project for this command")
+        .next("upgrade it, or use the `proffer` of its release")
+}
+
+/// Posts to a route of a project, or to its dry run.
+async fn send<T: DeserializeOwned>(
+    cluster: &Cluster,
+    route: &str,
+    dry_run: bool,
+    body: Value,
+) -> Result<T, Failure> {
+    let route = format!("{}{route}", if dry_run { "dry-run/POST/" } else { "" });
+    match api::call(cluster, request("POST", &route).with_json(body.to_string())).await {
+        Err(failure) if failure.code == Code::NotFound && failure.what.starts_with("URI not found") => {
+            Err(old_daemon())
+        }
+        other => other,
     }
-    };
+}
+
+pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> Result<Done, Failure> {
+    let (draft, change) = (files.translate()?, args.change);
+    let route = format!("projects{}::deploy?force={}&pull={}", draft.group, change.force, args.pull);
     if let Err(failure) = Box::pin(survey::complete(cluster, &mut files, &draft, args)).await {
         // A missing permission comes before an unreadable image, as in a dry run.
-        if failure.code == Code::Conflict {
-            require_permissions(cluster, &draft).await?;
+        if failure.code == Code::Conflict
+            && let Err(denial) = send::<Value>(cluster, &route, true, json!(draft.manifest())).await
+            && denial.code == Code::Denied
+        {
+            return Err(denial);
         }
-        return Err(advise(failure));
+        let name = draft.name();
+        return Err(match failure.code == Code::Denied && draft.group.parent().is_root() {
+            true => failure.next(format!(
+                "the project's name is its role; to use another, add --project ROLE/{name}, or --team ROLE with `proffer apply`"
+            )),
+            false => failure,
+        });
     }
     let project = &files.translate()?;
     files::warn(project);
-    let orphans = Orphans::find(cluster, project).await?;
-    if !prune {
-        orphans.check_kept()?;
-        orphans.warn();
-    }
-    // Whatever the cluster refuses must be known before the first step.
-    let check = |plans: &str| {
-        let query = orphans.query(prune) + &query + plans;
-        Box::pin(async move {
-            preview(cluster, project.definition().to_string().into_bytes(), change, &query).await
-        })
-    };
-    let mut planned = check(&project.planned()).await.map_err(advise)?;
-    // The command creates the project's network itself.
-    let advice = project.network.as_ref().map(|name| format!("proffer network create {name} "));
-    for warning in
-        planned.warnings.iter_mut().filter(|it| advice.as_ref().is_some_and(|advice| it.contains(advice)))
-    {
-        *warning = "the project's network does not exist yet, and would be created".into();
-    }
-
-    shared::check(cluster, project).await?;
-    require_permissions(cluster, project).await?;
-    shared::check_identity(cluster, project, &files.input.survey, change.force).await?;
-
-    let mut steps = Box::pin(sites::place(cluster, project)).await?;
-    let storage = Box::pin(Storage::check(cluster, &files, project, args)).await?;
-    let survey = &files.input.survey;
-    let stopped = survey.deployed.iter().filter(|(id, _)| storage.plan.suspend.contains(*id));
-    steps.suspend.extend(stopped.map(|(id, old)| (id.clone(), rollout::taker(project, old))));
-    steps.remove.clone_from(&orphans.deferred);
-    steps.pull = args.pull;
-    if args.dry_run {
-        return Ok(dry_run(
-            project,
-            planned,
-            &if prune { orphans.ids() } else { Vec::new() },
-            &storage.changes(),
-        ));
-    }
-    if let Some(id) = planned.replaces.first().filter(|_| planned.needs_force) {
-        return Err(Failure::new(Code::Conflict, "a deployment is still changing the project's services")
-            .next(format!(
-                "`proffer deployment show {}` shows its progress; --force replaces it",
-                clean(id)
-            )));
-    }
-    shared::store_identity(cluster, project).await?;
-    // First, because only the attempt shows whether a cluster that is not secured takes them.
-    store_secrets(cluster, project).await?;
-    // Agents can check a private image only once its pull secret is stored.
-    if prune && !project.secrets.is_empty() && !orphans.ids().is_empty() {
-        check(&project.planned_volumes()).await?;
-    }
-    Box::pin(storage.apply()).await?;
-    if let Some(name) = &project.network {
-        let role = role_of(project)?;
-        if cluster.admin.ensure_network(&NewNetwork::new(name, role)).await? && !cluster.quiet {
-            tell!("network {name} created");
-        }
-    }
-
-    // Only the daemon stops a service for its successor, so that a lost client leaves no outage.
-    let mut all = if project.jobs().next().is_none() && steps.suspend.is_empty() && steps.remove.is_empty() {
-        submit(cluster, project.definition().to_string().into_bytes(), change, &query).await?
-    } else {
-        Box::pin(rollout::run(cluster, project, &steps, survey.ended_rollout, change)).await?
-    };
-    let waited = if change.wait.wait { wait::wait(cluster, &all, change.wait.timeout).await } else { Ok(0) };
-    let mut removed = orphans.replaced_ids();
+    let mut uploads = Box::pin(Uploads::check(cluster, &files, project, args.overwrite_files)).await?;
+    let mut manifest = project.manifest();
+    uploads.add_to(&mut manifest);
     // Until its successor is healthy, a renamed service is the one that serves.
-    if prune && matches!(waited, Ok(0)) {
-        all.kept_volumes.extend(orphans.remove_rest(cluster).await?);
-        removed = orphans.ids();
+    manifest.prune = match (args.prune, change.wait.wait) {
+        (false, _) => Prune::Never,
+        (true, false) => Prune::AtOnce,
+        (true, true) => Prune::WhenHealthy,
+    };
+    let route = format!("{route}&since={}", files.input.survey.ended_rollout);
+    let mut plan: DeployPlan = send(cluster, &route, args.dry_run, json!(manifest)).await?;
+    uploads.follow(&plan);
+    plan.warnings.iter().for_each(|it| warn(it));
+    for id in plan.orphans.iter().filter(|_| !args.prune) {
+        warn(&format!("{id} is no longer in the project; --prune removes it"));
     }
-    all.kept_volumes
-        .retain(|name| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it)));
-    report(cluster, project, all, removed, waited, change.wait).await
+    let created = plan.created_volumes.keys().map(|name| format!("volume {name} is created"));
+    let storage = Vec::from_iter(created.chain(uploads.changes()).chain(stops(&plan)));
+    if args.dry_run {
+        return Ok(dry_run(project, plan, args.prune, &storage));
+    }
+    let network = plan.network.as_ref().map(|name| format!("network {name} created"));
+    storage.iter().chain(&network).filter(|_| !cluster.quiet).for_each(|line| tell!("{}", clean(line)));
+    if manifest.has_uploads {
+        Box::pin(uploads.upload()).await?;
+        manifest.has_uploads = false;
+        plan = send(cluster, &route, false, json!(manifest)).await?;
+    }
+    let mut followed =
+        Box::pin(rollout::follow(cluster, &plan, &project.optional, change.wait, true)).await?;
+    let is_unused =
+        |name: &String| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it));
+    followed.changed.kept_volumes.retain(is_unused);
+    report(cluster, project, followed, change.wait).await
+}
+
+fn stops(plan: &DeployPlan) -> impl Iterator<Item = String> {
+    plan.suspended.iter().map(|id| format!("{id} is stopped first, because another service takes its volume"))
+}
+
+/// Deploys an earlier revision. Returns the exit code; `None` if the group is no project.
+pub(super) async fn roll_back(
+    cluster: &Cluster,
+    group: &PathId,
+    version: Option<Version>,
+    (change, yes): (ChangeArgs, bool),
+    out: &Out,
+) -> Result<Option<u8>, Failure> {
+    let route = |version: Option<Version>, secrets: bool| {
+        let version = version.map(|it| format!("&version={it}")).unwrap_or_default();
+        format!("projects{group}::rollback?force={}&secrets={secrets}{version}", change.force)
+    };
+    let dry_run = request("POST", &format!("dry-run/POST/{}", route(version, false)));
+    let Some(planned) = api::find::<DeployPlan>(cluster, dry_run).await? else { return Ok(None) };
+    let has_secrets = !planned.secrets.is_empty();
+    if has_secrets && !yes {
+        let names = String::from_iter(planned.secrets.iter().map(|name| format!("\n  {}", clean(name))));
+        confirm(&format!(
+            "this also gives these secrets their earlier values, which a database may no longer accept{names}"
+        ))?;
+    }
+    let plan: DeployPlan = api::call(cluster, request("POST", &route(planned.restores, has_secrets))).await?;
+    plan.warnings.iter().for_each(|it| warn(it));
+    let Followed { changed, removed, waited } =
+        Box::pin(rollout::follow(cluster, &plan, &Default::default(), change.wait, change.wait.wait)).await?;
+    let mut lines = Vec::from_iter(plan.secrets.iter().map(|name| format!("secret {name} restored")));
+    lines.extend(stops(&plan).chain(removed.iter().map(|id| format!("{id} removed"))));
+    let revision = plan.restores.unwrap_or_default();
+    lines.push(format!("this is the revision of {revision}; data and migrations are not undone"));
+    let mut record = json!(changed);
+    (record["revision"], record["secrets"], record["removed"]) =
+        (json!(revision), json!(plan.secrets), json!(removed));
+    announce(&changed, &record, "rolling back", lines.iter().map(|it| clean(it)).collect(), out)?;
+    waited.map(Some)
 }
 
 /// The result, with the addresses that work by now.
 async fn report(
     cluster: &Cluster,
     project: &Project,
-    mut all: Changed,
-    removed: Vec<String>,
-    waited: Result<u8, Failure>,
+    followed: Followed,
     args: WaitArgs,
 ) -> Result<Done, Failure> {
+    let Followed { changed: mut all, removed, waited } = followed;
     let ports = match ports(cluster, project, &mut all.warnings).await {
         Err(_) if waited.is_err() => Vec::new(),
         other => other?,
@@ -216,43 +223,13 @@ async fn report(
     })
 }
 
-async fn store_secrets(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
-    for (name, value) in &project.secrets {
-        let order =
-            PutSecret { role: project.role().into(), name: name.clone(), value: value.0.clone().into() };
-        let Err(error) = access::change(&cluster.admin, Order::PutSecret(order)).await else { continue };
-        let is_open =
-            access::get(&cluster.admin).await.is_ok_and(|access| access.encryption == Protection::Off);
-        let failure = Failure::from(error);
-        return Err(if is_open { Failure { code: Code::Usage, ..failure } } else { failure });
-    }
-    Ok(())
-}
-
-fn role_of(project: &Project) -> Result<Role, Failure> {
-    Role::new(project.role())
-        .map_err(|error| Failure::new(Code::Usage, format!("the project's name is not a role: {error}")))
-}
-
-/// The daemon's preview covers neither the network nor the secrets, which this command writes itself.
-async fn require_permissions(cluster: &Cluster, project: &Project) -> Result<(), Failure> {
-    let mut needs = Vec::new();
-    if let Some(name) = &project.network {
-        let role = role_of(project)?;
-        if !cluster.admin.networks().await?.iter().any(|it| it.name == *name && admits(it, &role)) {
-            needs.push((Permission::ChangeNetworks, Subtree::Below(role)));
-        }
-    }
-    if !project.secrets.is_empty() {
-        needs.push((Permission::ChangeSecret, Subtree::Below(role_of(project)?)));
-    }
-    advice::require(cluster, needs, None).await
-}
-
-fn dry_run(project: &Project, planned: Preview, removed: &[String], storage: &[String]) -> Done {
-    planned.warnings.iter().for_each(|it| render::warn(it));
-    let secrets = Vec::from_iter(project.secrets.keys().map(|name| format!("{}/{name}", project.role())));
-    let jobs = Vec::from_iter(project.jobs().filter_map(|job| job["id"].as_str()));
+fn dry_run(project: &Project, plan: DeployPlan, prunes: bool, storage: &[String]) -> Done {
+    let DeployPlan { preview: mut planned, network, secrets, jobs, orphans, .. } = plan;
+    planned
+        .warnings
+        .extend(network.map(|_| "the project's network does not exist yet, and would be created".into()));
+    planned.warnings.iter().for_each(|it| warn(it));
+    let removed = if prunes { orphans } else { Vec::new() };
     let lines = (secrets.iter().map(|name| format!("secret {name} is stored\n")))
         .chain(storage.iter().map(|line| clean(line) + "\n"))
         .chain(jobs.iter().map(|id| format!("job {id} is run\n")))
@@ -286,7 +263,7 @@ async fn ports(
     let deadline = Instant::now() + PROXY_TIMEOUT;
     let mut ports = loop {
         let overview: Option<Overview> =
-            orphans::call(cluster, "GET", &format!("projects{}", project.group)).await?;
+            api::find(cluster, request("GET", &format!("projects{}", project.group))).await?;
         let ports = overview.unwrap_or_default().ports;
         if ports.iter().all(|port| !port.pending) || Instant::now() > deadline {
             break ports;

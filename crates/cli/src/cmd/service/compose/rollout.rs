@@ -1,88 +1,93 @@
-//! Hands a project with jobs or renames to the daemon, and shows its progress.
+//! Shows the progress of a project's revision.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proffer_compose::Project;
-use proffer_marathon::project::{Overview, Rollout, RolloutRequest};
-use proffer_marathon::status::Changed;
-use proffer_marathon::{ParsedLabels, Spec, parse_app};
-use serde_json::{Value, json};
+use proffer_marathon::PathId;
+use proffer_marathon::project::{DeployPlan, Overview, Rollout};
+use proffer_marathon::status::{Changed, Deployment, DeploymentState};
 use tokio::time::{sleep, timeout};
 
-use super::orphans::call;
-use crate::args::service::ChangeArgs;
+use crate::args::service::WaitArgs;
 use crate::cmd::service::api::{self, request};
 use crate::cmd::service::wait;
 use crate::cmd::{Cluster, job};
 use crate::fail::{Code, Failure};
-use crate::render::tell;
 use crate::render::text::clean;
+use crate::render::{tell, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const INCOMPLETE: &str = "the rest of the project was not deployed; adding it again continues";
 const CONTINUES: &str = "the cluster deploys the rest of the project if this step succeeds";
 
 struct Follower<'a> {
     cluster: &'a Cluster,
-    route: String,
+    group: &'a PathId,
     status: Rollout,
 }
 
-/// Returns what has changed, once the last deployment has started. The rollouts up to `since` had ended when the command began.
-pub(super) async fn run(
+/// What a revision has done.
+pub(super) struct Followed {
+    pub(super) changed: Changed,
+    /// The services and jobs that it has pruned.
+    pub(super) removed: Vec<String>,
+    /// The exit code of `--wait`.
+    pub(super) waited: Result<u8, Failure>,
+}
+
+/// Returns once the last deployment has started, or with `--wait` once it has finished, and the project is pruned.
+/// `optional` has the steps that may fail.
+pub(super) async fn follow(
     cluster: &Cluster,
-    project: &Project,
-    steps: &RolloutRequest,
-    since: u64,
-    change: ChangeArgs,
-) -> Result<Changed, Failure> {
-    let (route, limit) = (format!("projects{}", project.group), change.wait.timeout);
-    let submission = request("POST", &format!("{route}::rollout?force={}&since={since}", change.force));
-    let status = api::call(cluster, submission.with_json(json!(steps).to_string())).await?;
-    let mut follower = Follower { cluster, route, status };
-    for index in 0..steps.steps.len() {
-        let late = |_| Err(Failure::new(Code::Timeout, format!("timed out after {limit:?}")));
-        if let Err(failure) = timeout(limit, Box::pin(follower.step(index, steps.optional.contains(&index))))
-            .await
-            .unwrap_or_else(late)
-        {
-            let has_ended = follower.status.error.is_some();
-            return Err(Failure {
-                what: format!("{}\n  {}", failure.what, if has_ended { INCOMPLETE } else { CONTINUES }),
-                ..failure
-            });
+    plan: &DeployPlan,
+    optional: &BTreeSet<usize>,
+    args: WaitArgs,
+    awaits_pruning: bool,
+) -> Result<Followed, Failure> {
+    let status = plan.rollout.clone().ok_or_else(super::old_daemon)?;
+    status.warnings.iter().for_each(|it| warn(it));
+    let (mut follower, limit) = (Follower { cluster, group: &plan.group, status }, args.timeout);
+    let late = |_| Err(Failure::new(Code::Timeout, format!("timed out after {limit:?}")));
+    for index in 0..follower.status.steps {
+        let step = timeout(limit, Box::pin(follower.step(index, optional.contains(&index)))).await;
+        if let Err(failure) = step.unwrap_or_else(late) {
+            let rest = if follower.status.error.is_some() { incomplete(plan) } else { CONTINUES.into() };
+            return Err(Failure { what: format!("{}\n  {rest}", failure.what), ..failure });
         }
     }
     let mut all = Changed::default();
-    for changed in follower.status.changes.into_values() {
+    for changed in follower.status.changes.values().cloned() {
         all.version = changed.version;
         all.deployment = changed.deployment.or(all.deployment);
-        all.services.extend(changed.services);
+        let new = Vec::from_iter(changed.services.into_iter().filter(|id| !all.services.contains(id)));
+        all.services.extend(new);
         all.created.extend(changed.created);
-        all.fields.extend(changed.fields);
+        changed.fields.into_iter().for_each(|(id, fields)| all.fields.entry(id).or_default().extend(fields));
         all.warnings.extend(changed.warnings);
         all.kept_volumes.extend(changed.kept_volumes);
     }
-    Ok(all)
+    let mut waited = if args.wait { wait::wait(cluster, &all, limit).await } else { Ok(0) };
+    if awaits_pruning && matches!(waited, Ok(0)) && !follower.awaits_promotion(&all).await {
+        waited = timeout(limit, follower.pruning()).await.unwrap_or_else(late).map(|()| 0);
+    }
+    let Rollout { to_prune, pruned, kept_volumes, error, .. } = follower.status;
+    if !to_prune.is_empty() && error.is_none() {
+        let ids = Vec::from_iter(to_prune).join(", ");
+        all.warnings.push(format!("the cluster removes {ids} once the project's services work"));
+    }
+    all.kept_volumes.extend(kept_volumes);
+    let removed = plan.orphans.iter().filter(|id| plan.replaced.contains(*id) || pruned.contains(*id));
+    Ok(Followed { changed: all, removed: removed.cloned().collect(), waited })
 }
 
-/// The first step that changes the deployed app `old`, or mounts one of its volumes.
-pub(super) fn taker(project: &Project, old: &Value) -> usize {
-    let Ok(old) = parse_app(old, &project.group).map(|it| Spec::from(it.0)) else { return 0 };
-    let takes = |part: &Value| {
-        let labels: ParsedLabels = serde_json::from_value(part["labels"].clone()).unwrap_or_default();
-        // The volumes of release 0.4 have no label.
-        let is_its = |name: String| {
-            old.mounts().any(|(own, _)| own == name) || old.claims().any(|it| !it.is_anonymous())
-        };
-        part["id"] == old.id().as_str()
-            || labels.settings().mounts.iter().any(|it| is_its(it.full_name(project.role())))
-    };
-    // Jobs run beside a service in any update, so a rename need not stop it for them.
-    project
-        .step_of(|part| part["run"].is_null() && takes(part))
-        .or_else(|| project.step_of(takes))
-        .unwrap_or(0)
+fn incomplete(plan: &DeployPlan) -> String {
+    let stopped = String::from_iter(
+        plan.suspended.iter().map(|id| format!("; {id} may have been stopped for its successor")),
+    );
+    format!(
+        "the rest of the project was not deployed{stopped}\n  adding it again continues, and `proffer service rollback {}` \
+         returns to the last revision that worked",
+        plan.group
+    )
 }
 
 impl Follower<'_> {
@@ -112,16 +117,33 @@ impl Follower<'_> {
         self.until(is_done).await
     }
 
+    async fn awaits_promotion(&self, changed: &Changed) -> bool {
+        let Some(id) = changed.deployment.as_ref().filter(|_| !self.status.to_prune.is_empty()) else {
+            return false;
+        };
+        let found = api::call::<Deployment>(self.cluster, request("GET", &format!("deployments/{id}"))).await;
+        found.is_ok_and(|it| it.state == DeploymentState::AwaitingPromotion)
+    }
+
+    async fn pruning(&mut self) -> Result<(), Failure> {
+        self.until(|it| it.to_prune.is_empty()).await?;
+        let Some(why) = &self.status.prune_error else { return Ok(()) };
+        Err(Failure::new(Code::Failed, format!("the project was deployed, but not pruned: {}", clean(why))))
+    }
+
     async fn until(&mut self, is_so: impl Fn(&Rollout) -> bool) -> Result<(), Failure> {
         while !is_so(&self.status) {
             if let Some(why) = &self.status.error {
                 return Err(Failure::new(Code::Failed, clean(why)));
             }
             sleep(POLL_INTERVAL).await;
-            let found = match call::<Overview>(self.cluster, "GET", &self.route).await {
-                Err(failure) if failure.code == Code::Unavailable => continue,
-                other => other?.and_then(|it| it.rollout),
-            };
+            let found =
+                match api::find::<Overview>(self.cluster, request("GET", &format!("projects{}", self.group)))
+                    .await
+                {
+                    Err(failure) if failure.code == Code::Unavailable => continue,
+                    other => other?.and_then(|it| it.rollout),
+                };
             match found {
                 Some(status) if status.id == self.status.id => {
                     status

@@ -8,17 +8,19 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use proffer_client::api::{Incoming, Request};
 use proffer_compose::{Placement, Project};
+use proffer_deployments::State;
 use proffer_jobs::{Job, Jobs, Zones, parse_job};
-use proffer_marathon::{Document, PathId};
+use proffer_marathon::{Document, Invalid, PathId};
 use proffer_projects::{Action, Fact, Migration, Observed, Step, Work};
 use proffer_types::record::Rights;
 use proffer_types::{Caller, Sight};
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::call::Call;
-use super::fault::Fault;
-use super::jobs::{JobCall, Mode};
+use super::{delegation, rollback, secrets};
+use crate::api::call::Call;
+use crate::api::fault::Fault;
+use crate::api::jobs::{JobCall, Mode};
 use crate::{Services, View};
 
 const PERIOD: Duration = Duration::from_millis(100);
@@ -26,17 +28,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A step that is being performed. Each of its writes checks it inside the loop that owns the state.
 #[derive(Clone)]
-pub(super) struct Guard {
+pub(in crate::api) struct Guard {
     services: Services,
-    pub(super) step: Step,
+    pub(in crate::api) step: Step,
 }
 
 impl Guard {
-    pub(super) fn check(&self, view: &View) -> Result<(), Fault> {
+    pub(in crate::api) fn check(&self, view: &View) -> Result<(), Fault> {
         self.check_with(view, None)
     }
 
-    pub(super) fn check_jobs(&self, jobs: &Jobs) -> Result<(), Fault> {
+    pub(in crate::api) fn check_jobs(&self, jobs: &Jobs) -> Result<(), Fault> {
         self.check_with(&self.services.view(), Some(jobs))
     }
 
@@ -56,28 +58,41 @@ impl Guard {
             .await?
     }
 
-    /// The context of a write that the daemon makes for the revision's author.
-    fn call(&self) -> Call {
+    /// The context of a write that the daemon makes for the revision's author, with that author's current grants.
+    async fn call(&self) -> Result<Call, Fault> {
         let Step { group, revision, action } = &self.step;
-        // The checks for outages would refuse a stop whose successor comes in a later step.
-        let force = revision.force || matches!(action, Action::Suspend(_) | Action::Remove(_));
+        let sight = match revision.author.as_ref().filter(|_| self.step.needs_grants()) {
+            Some(author) => delegation::sight(&self.services, author).await?,
+            None => None,
+        };
+        // The checks for outages would refuse a stop whose successor comes in another step.
+        let force =
+            revision.force || matches!(action, Action::Suspend(_) | Action::Remove(_) | Action::Prune(_));
         let (pull, team) = (revision.request.pull, group.top());
         let target = format!("/proffer/v1/services?force={force}&pull={pull}&role={}", team.name());
         let (request, rights) = (Request::new("POST", &target), proffer_types::access::Rights::Open);
         let (caller, client, prefix, host, https, leader) = Default::default();
         let incoming = Incoming { request, caller, rights, client, prefix, host, https, leader };
-        let mut call =
-            Call::new(self.services.clone(), incoming, &Sight::new(Caller::default(), Rights::Open));
+        let sight = sight.unwrap_or_else(|| Sight::new(Caller::default(), Rights::Open));
+        let mut call = Call::new(self.services.clone(), incoming, &sight);
         call.access.acts_for = Some(revision.status.author.clone());
         call.guard = Some(self.clone());
-        call
+        Ok(call)
     }
 }
 
-fn observe<T>(services: &Services, view: &View, then: impl FnOnce(Observed<'_>) -> T) -> T {
+pub(super) fn observe<T>(services: &Services, view: &View, then: impl FnOnce(Observed<'_>) -> T) -> T {
     let (View { projects, desired, actual, .. }, snapshot) = (view, services.jobs.snapshot());
-    let generation = services.handle.generation();
-    then(Observed { projects, desired, actual, jobs: &snapshot.jobs, tasks: &snapshot.tasks, generation })
+    let (generation, now) = (services.handle.generation(), crate::now_ms());
+    then(Observed {
+        projects,
+        desired,
+        actual,
+        jobs: &snapshot.jobs,
+        tasks: &snapshot.tasks,
+        generation,
+        now,
+    })
 }
 
 pub(crate) async fn run(services: Services) -> Infallible {
@@ -103,10 +118,14 @@ async fn settle(services: &Services, group: PathId) -> PathId {
             sleep(PERIOD).await;
             continue;
         };
-        let is_fatal = step.revision.status.is_active() && !matches!(step.action, Action::Record(_));
         let guard = Guard { services: services.clone(), step };
         let result = match Box::pin(perform(&guard)).await {
-            Err(fault) if is_fatal && fault.0.status != 503 => guard.record(Fact::Failed(fault.text())).await,
+            Err(fault)
+                if fault.0.status != 503
+                    && let Some(fact) = guard.step.refused(fault.text()) =>
+            {
+                guard.record(fact).await
+            }
             other => other,
         };
         match result {
@@ -124,10 +143,54 @@ async fn settle(services: &Services, group: PathId) -> PathId {
 }
 
 async fn perform(guard: &Guard) -> Result<(), Fault> {
-    let (call, step) = (guard.call(), &guard.step);
+    let (call, step @ Step { group, revision, .. }) = (guard.call().await?, &guard.step);
+    let services = &call.services;
     match (&step.action, step.revision.stage().map(|it| &it.work)) {
         (Action::Record(fact), _) => guard.record(fact.clone()).await,
-        (Action::Suspend(_) | Action::Resume(..) | Action::Remove(_), _) => {
+        (Action::PublishSecret(name), _) => {
+            let _lock = services.locks.hold(group).await;
+            guard.check(&services.view())?;
+            let copy = &revision.secrets.supplied[name].copy;
+            if !secrets::copy(services, revision.author.as_ref(), group, (copy, name), Vec::new()).await? {
+                return Err(Fault::new(
+                    409,
+                    format!("the value for the secret {name} was deleted meanwhile"),
+                ));
+            }
+            guard.record(Fact::Published(name.clone())).await
+        }
+        (Action::SettleSecret { name, restore, published }, _) => {
+            let _lock = services.locks.hold(group).await;
+            guard.check(&services.view())?;
+            if let Some(former) = restore {
+                secrets::copy(services, None, group, (former, name), published.iter().cloned().collect())
+                    .await?;
+            }
+            guard.record(Fact::Settled(name.clone())).await
+        }
+        (Action::KeepRelease, _) => {
+            let (own, group) = (services.clone(), group.clone());
+            let kept = services
+                .change_projects(move |all, view, _| observe(&own, view, |it| all.keep_release(&group, it)));
+            Ok(kept.await?)
+        }
+        (Action::RestoreJob(index), _) => {
+            let (job, schedules) =
+                revision.restores.as_ref().expect("only a rollback has this step").jobs[*index].clone();
+            let id = job.id.clone();
+            let warning = match JobCall::new(&call).define(job, Some(schedules), Mode::Either).await {
+                Err(fault) if fault.0.status == 503 => return Err(fault),
+                other => {
+                    other.err().map(|fault| format!("the job {id} is not rolled back: {}", fault.text()))
+                }
+            };
+            guard.record(Fact::JobRestored(warning)).await
+        }
+        (Action::PruneJob(id), _) => JobCall::new(&call).remove(id, true).await.map(drop),
+        (Action::Deploy { remove }, Some(work)) if let Some(release) = &revision.restores => {
+            Box::pin(rollback::restore(&call, release, work.specs().into(), remove.clone())).await.map(drop)
+        }
+        (Action::Suspend(_) | Action::Resume(..) | Action::Remove(_) | Action::Prune(_), _) => {
             let step = step.clone();
             let outcome = call.deploy(true, move |draft| {
                 step.resize(&mut draft.edit);
@@ -137,7 +200,7 @@ async fn perform(guard: &Guard) -> Result<(), Fault> {
         }
         (Action::Deploy { remove }, Some(Work::Services(specs, warnings))) => {
             let document = Document { services: specs.clone(), groups: Vec::new() };
-            super::services::put(&call, document, warnings.clone(), remove.clone()).await.map(drop)
+            crate::api::services::put(&call, document, warnings.clone(), remove.clone()).await.map(drop)
         }
         (Action::DefineJob, Some(Work::Job(migration))) => {
             let (job, schedules) = (placed(&call.view, step, migration)?, migration.schedules.clone());
@@ -165,15 +228,26 @@ fn placed(view: &View, Step { group, revision, .. }: &Step, migration: &Migratio
     else {
         return Ok(migration.definition.job.clone());
     };
-    let project = Project { group: group.clone(), steps: request.steps.clone(), ..Project::default() };
-    let mut placement = Placement::of(&project)?.unwrap_or_default();
-    let members = view.desired.tree().services_in(group);
-    for service in members.filter(|it| it.spec.settings().project.as_deref() == Some(project.name())) {
-        let hosts =
-            view.actual.running(service).filter_map(|it| Some(view.actual.agent(it.agent)?.host.clone()));
-        placement.observe(service.spec.clone(), hosts.collect());
-    }
+    let placement = placement(view, group, &request.steps)?.unwrap_or_default();
     let site =
         placement.site(index, index).map_err(|it| Fault::new(409, format!("{}; {}", it.cause, it.remedy)))?;
     Ok(parse_job(&site.constrain(job), None, &Zones::none())?.job)
+}
+
+/// Where the project's parts are; `None` if no job mounts a host directory.
+pub(super) fn placement(
+    view: &View,
+    group: &PathId,
+    steps: &[proffer_compose::Step],
+) -> Result<Option<Placement>, Invalid> {
+    let project = Project { group: group.clone(), steps: steps.into(), ..Project::default() };
+    let Some(mut placement) = Placement::of(&project)? else { return Ok(None) };
+    let members = view.desired.tree().services_in(group);
+    for service in members.filter(|it| it.spec.settings().project.as_deref() == Some(project.name())) {
+        // Only an instance that has started is pinned.
+        let running = view.actual.instances(service.id()).filter(|it| it.state() == State::Running);
+        let hosts = running.filter_map(|it| Some(view.actual.agent(it.agent)?.host.clone()));
+        placement.observe(service.spec.clone(), hosts.collect());
+    }
+    Ok(Some(placement))
 }

@@ -1,0 +1,419 @@
+//! Admits a manifest: checks all of it, creates its network and volumes, and accepts it as the project's newest revision.
+//!
+//! Nothing that runs is changed here, and a refusal removes what the request has created.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use proffer_client::delegation::Order;
+use proffer_client::networks::admits;
+use proffer_client::orders::{CreateVolumeRequest, DestroyVolumeRequest, GrowVolumeRequest};
+use proffer_compose::{Site, Step};
+use proffer_marathon::preview::digest;
+use proffer_marathon::project::{
+    DeployPlan, DeployRequest, Identity, Prune, Rollout, RolloutRequest, StorageRequest,
+};
+use proffer_marathon::{Document, PathId, Version};
+use proffer_projects::{Manifest, Orphans, Release, Revision, Secrets, Submission, Work, bridge_segments};
+use proffer_types::access::Permission;
+use proffer_wire::admin::v1::CreateNetworkRequest;
+use serde_json::json;
+
+use super::{ProjectCall, delegation, rollback, rollouts, secrets, steps, storage};
+use crate::api::call::Call;
+use crate::api::fault::{Fault, reply};
+use crate::api::{dry_run, services};
+
+/// How long the response waits for the first step, so that its reader finds the services.
+const FIRST_STEP: Duration = Duration::from_secs(3);
+
+struct Admission<'a> {
+    project: ProjectCall<'a>,
+    request: DeployRequest,
+    restores: Option<Arc<Release>>,
+    rollout: RolloutRequest,
+    manifest: Manifest,
+    secrets: Secrets,
+    plan: DeployPlan,
+    /// The agent of each new volume, by its full name.
+    agents: BTreeMap<String, u64>,
+}
+
+/// With `restores`, the manifest is that release's. An equal revision with an id above `since` is joined.
+pub(super) async fn deploy(
+    project: ProjectCall<'_>,
+    request: DeployRequest,
+    restores: Option<Arc<Release>>,
+    since: u64,
+) -> Result<DeployPlan, Fault> {
+    let ProjectCall { call, group, .. } = project;
+    let lock = call.services.locks.hold(group).await;
+    let has_secrets = !request.secrets.is_empty() || !call.view.projects.secret_copies(group).is_empty();
+    let result = Box::pin(admit(project, request, restores, since)).await;
+    if has_secrets && !call.is_dry_run() {
+        secrets::sweep(project).await;
+    }
+    drop(lock);
+    let mut plan = result?;
+    if let Some(rollout) = &mut plan.rollout {
+        let (mut views, id) = (call.services.view.clone(), rollout.id);
+        let status = |view: &crate::View| {
+            view.projects.get(group).map(|it| it.status.clone()).filter(|it| it.id == id)
+        };
+        let has_begun =
+            |it: Rollout| !it.is_active() || it.changes.len() + it.runs.len() + it.warnings.len() > 0;
+        _ = tokio::time::timeout(FIRST_STEP, views.wait_for(|view| status(view).is_none_or(has_begun))).await;
+        *rollout = status(&call.services.view()).unwrap_or_else(|| rollout.clone());
+    }
+    Ok(plan)
+}
+
+async fn admit(
+    project: ProjectCall<'_>,
+    mut request: DeployRequest,
+    restores: Option<Arc<Release>>,
+    since: u64,
+) -> Result<DeployPlan, Fault> {
+    let call = project.call;
+    if !matches!(request.steps.last(), Some(Step::Deploy(apps)) if !apps.is_empty()) {
+        return Err(Fault::rule("/steps", "the last step must deploy a service"));
+    }
+    for step in &mut request.steps {
+        let Step::Deploy(apps) = step else { continue };
+        for app in apps.iter_mut().filter_map(|it| it.as_object_mut()) {
+            app.entry("role").or_insert_with(|| project.role.as_str().into());
+        }
+    }
+    let rollout = RolloutRequest {
+        steps: request.steps.clone(),
+        only_started: request.only_started.clone(),
+        optional: request.optional.clone(),
+        pull: call.flag("pull", false)?,
+        ..RolloutRequest::default()
+    };
+    let manifest = Manifest::parse(project.group, &rollout)?;
+    let (secrets, plan, agents) = Default::default();
+    let mut admission = Admission { project, request, restores, rollout, manifest, secrets, plan, agents };
+    let rehearsal = Box::pin(admission.check()).await?;
+    if call.is_dry_run() || call.parameter("expect").is_some_and(|it| it != admission.plan.fingerprint) {
+        return Ok(admission.plan);
+    }
+    let DeployPlan { preview, secrets, .. } = &admission.plan;
+    if let Some(id) = preview.replaces.first().filter(|_| preview.needs_force) {
+        let message = "a deployment is still changing the project's services";
+        let advice = "wait for it, or force this one";
+        return Err(Fault(reply(
+            409,
+            &json!({"message": message, "advice": advice, "deployments": [{"id": id}]}),
+        )));
+    }
+    if admission.restores.is_some() && !secrets.is_empty() && !call.flag("secrets", false)? {
+        let cause = format!("the rollback would restore the secrets {}", secrets.join(", "));
+        return Err(Fault::conflict(cause, "confirm that with ?secrets=true"));
+    }
+    let mut created = Created::default();
+    let result = async {
+        Box::pin(admission.prepare(&mut created)).await?;
+        if !admission.request.has_uploads {
+            admission.plan.rollout = Some(Box::pin(admission.accept(&rehearsal, since)).await?);
+        }
+        Ok::<_, Fault>(())
+    };
+    match Box::pin(result).await {
+        // After an unknown outcome, the revision may be using them.
+        Err(fault) if fault.0.status != 503 => {
+            created.undo(project).await;
+            Err(fault)
+        }
+        other => other.map(|()| admission.plan),
+    }
+}
+
+impl Admission<'_> {
+    /// Fills in the plan. Returns the dry run, which has the state that was checked.
+    async fn check(&mut self) -> Result<Call, Fault> {
+        let ProjectCall { call, group, role } = self.project;
+        let orphans = self.find_orphans()?;
+        self.check_network().await?;
+        Box::pin(self.check_secrets()).await?;
+        let mut rehearsal = call.rehearsal(self.planned(&orphans)?);
+        // Certificates are found in the body.
+        rehearsal.incoming.request.body = json!(self.request.steps).to_string().into();
+        let copies =
+            self.secrets.supplied.iter().map(|(name, it)| (self.project.name(name), it.copy.clone()));
+        rehearsal.secret_copies.extend(copies);
+        let removed = Vec::from_iter(orphans.replaced.keys().cloned());
+        let services = self.manifest.apps().map(|(_, it)| it.clone()).collect();
+        let outcome = match &self.restores {
+            Some(release) => Box::pin(rollback::restore(&rehearsal, release, services, removed)).await?,
+            None => {
+                let warnings = self.manifest.stages.iter().flat_map(|it| match &it.work {
+                    Work::Services(_, warnings) => warnings.clone(),
+                    Work::Job(_) => Vec::new(),
+                });
+                let document = Document { services, groups: Vec::new() };
+                Box::pin(services::put(&rehearsal, document, warnings.collect(), removed)).await?
+            }
+        };
+        self.plan.preview = dry_run::preview(outcome);
+        Box::pin(rollouts::authorize_jobs(&rehearsal, &self.manifest)).await?;
+        self.place_jobs(&rehearsal)?;
+        Box::pin(self.check_storage(ProjectCall { call: &rehearsal, group, role })).await?;
+        let bridged = steps::observe(&call.services, &rehearsal.view, |observed| {
+            bridge_segments(&mut self.rollout, &self.manifest, observed)
+        });
+        self.plan.warnings.extend(bridged.iter().map(|id| {
+            format!(
+                "{id} is replaced twice, so that it stays in its former networks while old instances need it"
+            )
+        }));
+        let plan = &mut self.plan;
+        (plan.group, plan.restores) = (group.clone(), self.restores.as_ref().map(|it| Version(it.id)));
+        plan.jobs.extend(self.manifest.migrations().map(|it| it.definition.job.id.clone()));
+        let effects =
+            json!([plan.network, plan.created_volumes, plan.grown_volumes, plan.suspended, plan.orphans]);
+        plan.fingerprint = digest([json!([plan.preview.basis, self.request.steps, effects]).to_string()]);
+        Ok(rehearsal)
+    }
+
+    /// The parameters of the dry run, with what is created before the first step.
+    fn planned(&self, orphans: &Orphans) -> Result<Vec<(&'static str, String)>, Fault> {
+        let Self { project, request, .. } = self;
+        let prunes = request.prune != Prune::Never && !orphans.services.is_empty();
+        let flags = [
+            ("planned", true),
+            ("force", project.call.flag("force", false)?),
+            ("pull", self.rollout.pull),
+            ("strict", !project.call.is_dry_run()),
+            ("prunes", prunes),
+        ];
+        let mut query = Vec::from_iter(flags.map(|(name, value)| (name, value.to_string())));
+        query.extend(self.plan.network.clone().map(|name| ("network", name)));
+        query.extend(request.secrets.keys().map(|name| ("secret", project.name(name))));
+        query.extend(request.volumes.keys().map(|name| ("volume", project.name(name))));
+        query.extend(orphans.replaced.keys().map(|id| ("remove", id.to_string())));
+        Ok(query)
+    }
+
+    fn find_orphans(&mut self) -> Result<Orphans, Fault> {
+        let ProjectCall { call, group, .. } = self.project;
+        let spared = self.restores.as_ref().map_or(&self.request.inactive, |it| &it.spared);
+        let orphans = steps::observe(&call.services, &call.services.view(), |observed| {
+            self.manifest.orphans(group, spared, observed, |role| call.access.sees(role))
+        });
+        // It looks like a rename, and both services would run on one directory or port.
+        if let Some((old, (_, conflict))) =
+            orphans.replaced.first_key_value().filter(|_| self.request.prune == Prune::Never)
+        {
+            return Err(Fault::conflict(
+                format!("{conflict}, which is no longer in the project"),
+                format!(
+                    "run `proffer service add --prune` to stop {old} first, or keep it in the file to run both"
+                ),
+            ));
+        }
+        self.rollout.remove.extend(orphans.replaced.iter().map(|(id, (stage, _))| (id.clone(), *stage)));
+        self.plan.replaced.extend(orphans.replaced.keys().map(PathId::to_string));
+        self.plan.orphans.extend(orphans.services.iter().map(PathId::to_string).chain(orphans.jobs.clone()));
+        Ok(orphans)
+    }
+
+    async fn check_network(&mut self) -> Result<(), Fault> {
+        let (ProjectCall { call, group, role }, name) = (self.project, self.project.group.name());
+        if !self.request.has_network {
+            return Ok(());
+        }
+        let all = call.services.jobs.admin.networks().await.map_err(|error| Fault::new(503, error))?;
+        let usable = Vec::from_iter(all.iter().filter(|it| it.name == name && admits(it, role)));
+        let is_own = |other: &String| other.split('/').next() == Some(role.as_str());
+        if let Some(shared) = usable.iter().find(|it| !it.roles.iter().all(is_own)) {
+            let roles = shared.roles.join(", ");
+            let cause = format!(
+                "the network {name} is shared with other teams (roles: {roles}), whose tasks could reach the project"
+            );
+            return Err(Fault::conflict(cause, "choose another name for the project"));
+        }
+        if usable.is_empty() {
+            call.access.require_in_role(Permission::ChangeNetworks, role)?;
+            self.plan.network = Some(group.name().into());
+        }
+        Ok(())
+    }
+
+    /// Also refuses to replace a project whose name only looks the same as an id.
+    async fn check_secrets(&mut self) -> Result<(), Fault> {
+        let (project, values) = (self.project, &self.request.secrets);
+        let ProjectCall { call, group, role } = project;
+        if let Some(release) = &self.restores {
+            self.secrets = secrets::recall(project, release, &mut self.plan.warnings).await?;
+            self.plan.secrets.extend(self.secrets.unpublished.keys().map(|name| project.name(name)));
+            let is_allowed = call.access.require_in_role(Permission::ProjectSecrets, role);
+            return if self.plan.secrets.is_empty() { Ok(()) } else { is_allowed };
+        }
+        let (survey, prefix) = (project.survey().await?, format!("{}_", group.safe()));
+        let exists =
+            !survey.deployed.is_empty() || survey.volumes.iter().any(|name| name.starts_with(&prefix));
+        if let Some(other) =
+            survey.identity.as_ref().map(|it| &it.name).filter(|it| exists && **it != self.request.name)
+        {
+            let cause = format!("the project {other} already has the group {group} and its volumes");
+            return Err(Fault::conflict(
+                cause,
+                format!("choose another name, or update that project under the name {other}"),
+            ));
+        }
+        if values.is_empty() {
+            return Ok(());
+        }
+        call.access.require_in_role(Permission::ProjectSecrets, role)?;
+        let own = survey.identity.map(|it| it.secrets).or_else(|| (!exists).then(BTreeSet::new));
+        let stored = secrets::list(project).await?;
+        secrets::check_owner(project, values, &stored, own.as_ref())?;
+        let kept = secrets::find_rotated(project, values, &stored, &mut self.plan.warnings).await?;
+        self.plan
+            .secrets
+            .extend(values.keys().filter(|it| !kept.contains(it)).map(|name| project.name(name)));
+        if !call.is_dry_run() {
+            self.secrets = secrets::supply(project, values, &stored).await?;
+            self.secrets.unpublished.retain(|name, _| !kept.contains(&name));
+        }
+        Ok(())
+    }
+
+    /// Gives the jobs the constraints that are known already. Refuses one that cannot follow its services to their directory.
+    fn place_jobs(&mut self, call: &Call) -> Result<(), Fault> {
+        let Some(placement) = steps::placement(&call.view, self.project.group, &self.rollout.steps)? else {
+            return Ok(());
+        };
+        // An account that may not list the agents has to assume several.
+        if call.access.sees_all()
+            && BTreeSet::from_iter(call.view.actual.agents().map(|it| &it.host)).len() == 1
+        {
+            return Ok(());
+        }
+        for (index, step) in self.rollout.steps.iter_mut().enumerate() {
+            let Step::Run(job) = step else { continue };
+            match placement.site(index, 0).map_err(|it| Fault::conflict(it.cause, it.remedy))? {
+                Site::Unpinned => self.plan.warnings.push(format!(
+                    "each run of {} can write to another agent's directory; choose the agent in x-proffer.run.placement",
+                    job["id"].as_str().unwrap_or_default()
+                )),
+                Site::Pending => _ = self.rollout.unplaced.insert(index),
+                site => *job = site.constrain(job),
+            }
+        }
+        Ok(())
+    }
+
+    async fn check_storage(&mut self, project: ProjectCall<'_>) -> Result<(), Fault> {
+        let DeployRequest { steps, inactive, volumes, adopt, .. } = &self.request;
+        let mut request =
+            StorageRequest { inactive: inactive.clone(), adopt: adopt.clone(), ..StorageRequest::default() };
+        request.sizes.extend(volumes.iter().map(|(name, it)| (name.clone(), it.bytes)));
+        for step in steps {
+            match step {
+                Step::Deploy(apps) => request.apps.extend_from_slice(apps),
+                Step::Run(job) => request.jobs.push(job.clone()),
+            }
+        }
+        let (plan, rows) = storage::plan(project, &request, false).await?;
+        for (short, wanted) in volumes {
+            let name = project.name(short);
+            if let Some(agent) = plan.create.get(short) {
+                self.agents.insert(name.clone(), *agent);
+                self.plan.created_volumes.insert(name, wanted.bytes);
+            } else if wanted.needs_size
+                && rows.iter().any(|it| it.name == name && it.size_bytes < wanted.bytes)
+            {
+                project.call.access.require_volumes(project.role.as_str())?;
+                self.plan.grown_volumes.insert(name, wanted.bytes);
+            }
+        }
+        let stopped = plan.suspend.iter().filter_map(|id| project.call.view.desired.tree().get(id));
+        self.rollout.suspend.extend(stopped.map(|it| (it.id().clone(), self.manifest.taker(&it.spec))));
+        self.plan.suspended = plan.suspend;
+        Ok(())
+    }
+
+    /// Creates what the first step needs. Growing comes last, because it cannot be undone.
+    async fn prepare(&self, created: &mut Created) -> Result<(), Fault> {
+        let Self { project, plan, request, .. } = self;
+        let (services, author) = (&project.call.services, project.call.access.principal());
+        let order = async |order| delegation::order(services, Some(&author), order).await.map(drop);
+        if let Some(name) = &plan.network {
+            let mut network = CreateNetworkRequest::default();
+            (network.name, network.roles) = (name.clone(), vec![project.role.to_string()]);
+            order(Order::CreateNetwork(network)).await?;
+            created.network = Some(project.name(name));
+        }
+        for (name, &size_bytes) in &plan.created_volumes {
+            let (name, agent_id) = (name.clone(), self.agents[name]);
+            let volume = CreateVolumeRequest {
+                name: name.clone(),
+                size_bytes,
+                agent_id,
+                shared: true,
+                ..Default::default()
+            };
+            match order(Order::CreateVolume(volume)).await {
+                Ok(()) => created.volumes.push(name),
+                // Another project that shares it has been faster.
+                Err(_) if services.jobs.admin.volume(&name).await.is_ok() => {}
+                Err(fault) => return Err(fault),
+            }
+        }
+        for (name, &size_bytes) in &plan.grown_volumes {
+            order(Order::GrowVolume(GrowVolumeRequest { call: None, name: name.clone(), size_bytes }))
+                .await?;
+        }
+        if self.restores.is_none() {
+            let secrets = request.secrets.keys().cloned().collect();
+            project.store_identity(Identity { name: request.name.clone(), secrets }).await?;
+        }
+        if !request.adopt.is_empty() {
+            Box::pin(storage::adopt(*project, request.adopt.clone())).await?;
+        }
+        Ok(())
+    }
+
+    async fn accept(&mut self, checked: &Call, since: u64) -> Result<Rollout, Fault> {
+        let (project, plan) = (self.project, &self.plan);
+        secrets::keep_former(project, &mut self.secrets).await?;
+        let orphans = plan
+            .orphans
+            .iter()
+            .filter(|id| self.request.prune != Prune::Never && !plan.replaced.contains(*id));
+        let submission = Submission {
+            is_whole: true,
+            secrets: std::mem::take(&mut self.secrets),
+            prune: self.request.prune,
+            orphans: orphans.cloned().collect(),
+            restores: self.restores.clone(),
+            ..rollouts::submission(project.call, std::mem::take(&mut self.rollout))?
+        };
+        let expected = project.call.parameter("expect").map(|_| Arc::clone(&checked.view));
+        rollouts::accept(project, Revision::new(project.group, submission)?, since, expected).await
+    }
+}
+
+/// What a request has created, by full name.
+#[derive(Default)]
+struct Created {
+    network: Option<String>,
+    volumes: Vec<String>,
+}
+
+impl Created {
+    /// The lock has kept the project from using them. A volume with a name of its own may be another project's too, and stays.
+    async fn undo(self, project: ProjectCall<'_>) {
+        let (admin, prefix) =
+            (&project.call.services.jobs.admin, project.name(&format!("{}__", project.group.safe())));
+        for name in self.volumes.into_iter().filter(|it| it.starts_with(&prefix)) {
+            _ = admin.order(DestroyVolumeRequest { name, ..Default::default() }).await;
+        }
+        if let Some(name) = self.network {
+            _ = admin.remove_network(&name).await;
+        }
+    }
+}

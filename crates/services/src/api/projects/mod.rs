@@ -1,0 +1,194 @@
+//! `/proffer/v1/projects`: a Compose project as a whole.
+//!
+//! `::deploy` takes a manifest. The client of release 0.5 sequences a deployment itself, with `::image`, `::storage`,
+//! `::identity` and `::rollout`, which are adapters to the same code.
+
+mod admission;
+mod delegation;
+mod images;
+mod locks;
+pub(super) mod pasted;
+pub(super) mod removal;
+pub(super) mod rollback;
+mod rollouts;
+mod secrets;
+pub(crate) mod steps;
+mod storage;
+
+use proffer_client::volumes::Volume;
+use proffer_deployments::Actual;
+use proffer_deployments::project::Project;
+use proffer_marathon::project::{Identity, Overview, PortStatus, Survey};
+use proffer_marathon::{PathId, Spec};
+use proffer_types::access::Permission;
+use proffer_types::{Role, level};
+use serde::de::DeserializeOwned;
+
+pub(crate) use self::locks::Locks;
+use super::call::{Call, split_verb};
+use super::fault::{Fault, Reply, ok};
+use super::jobs::JobCall;
+
+/// A request about one project, by a caller who may deploy in its role.
+#[derive(Clone, Copy)]
+struct ProjectCall<'a> {
+    call: &'a Call,
+    group: &'a PathId,
+    role: &'a Role,
+}
+
+impl<'a> ProjectCall<'a> {
+    fn new(call: &'a Call, group: &'a PathId, role: &'a Role) -> Result<Self, Fault> {
+        call.access.require(role.as_str())?;
+        Ok(Self { call, group, role })
+    }
+
+    /// The full name of a volume or a secret.
+    fn name(self, short: &str) -> String {
+        format!("{}/{short}", self.role)
+    }
+
+    async fn survey(self) -> Result<Survey, Fault> {
+        let Self { call, group, .. } = self;
+        let rollout = call.view.projects.get(group).map(|it| it.status.clone()).unwrap_or_default();
+        Ok(Survey {
+            identity: call.services.identities.get(group).await,
+            denies_low_ports: !call.access.publishes_low_ports(),
+            ended_rollout: rollout.id - u64::from(rollout.is_active()),
+            ..Project { group, desired: &call.view.desired, actual: &observe(call).await?.0 }.survey()
+        })
+    }
+
+    async fn store_identity(self, identity: Identity) -> Result<(), Fault> {
+        Ok(self
+            .call
+            .services
+            .identities
+            .put(self.group.clone(), identity)
+            .await
+            .map_err(crate::Error::from)?)
+    }
+}
+
+fn role_of(group: &PathId) -> Result<Role, Fault> {
+    Role::new(group.segments().next().unwrap_or_default())
+        .map_err(|why| Fault::new(400, format!("the project's name is not a role: {why}")))
+}
+
+fn body<T: DeserializeOwned>(call: &Call) -> Result<T, Fault> {
+    serde_json::from_value(call.body()?).map_err(|error| Fault::new(400, error))
+}
+
+pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
+    let (group, verb) = split_verb(path)?;
+    let role = role_of(&group).map_err(|_| call.no_route())?;
+    if call.method() == "GET" && verb.is_empty() {
+        return overview(call, &group, &role);
+    }
+    let project = ProjectCall::new(call, &group, &role)?;
+    match (call.method(), verb.as_slice()) {
+        ("GET", ["survey"]) => ok(&project.survey().await?),
+        ("POST", ["identity"]) => {
+            let mut identity: Identity = body(call)?;
+            // Otherwise `project.secrets` could overwrite any secret.
+            if call.access.require_in_role(Permission::ChangeSecret, &role).is_err() {
+                identity.secrets.clear();
+            }
+            ok(&project.store_identity(identity).await?)
+        }
+        ("POST", ["rollout"]) => Box::pin(rollouts::submit(project)).await,
+        ("POST", ["image"]) => {
+            let facts = Box::pin(images::inspect(project, &call.body()?, None)).await?;
+            ok(&facts.map_err(|why| Fault::new(409, why))?)
+        }
+        ("POST", ["storage"]) => {
+            let (request, adopts) = (body(call)?, call.flag("adopt", false)?);
+            let (plan, _) = Box::pin(storage::plan(project, &request, adopts)).await?;
+            if adopts {
+                Box::pin(storage::adopt(project, request.adopt)).await?;
+            }
+            ok(&plan)
+        }
+        ("POST", _) => Box::pin(change(call, path)).await,
+        _ => Err(call.no_route()),
+    }
+}
+
+/// The requests that have a dry run.
+pub(super) async fn change(call: &Call, path: &[&str]) -> Reply {
+    let (group, verb) = split_verb(path)?;
+    let role = role_of(&group)?;
+    let project = ProjectCall::new(call, &group, &role)?;
+    match verb.as_slice() {
+        ["deploy"] => {
+            let since = rollouts::since(call);
+            ok(&Box::pin(admission::deploy(project, body(call)?, None, since)).await?)
+        }
+        ["images"] => ok(&Box::pin(images::read(project, body(call)?, images::CLI_ADVICE)).await?),
+        ["rollback"] => ok(&Box::pin(rollback::roll_back(project)).await?),
+        _ => Err(call.no_route()),
+    }
+}
+
+/// The project that has created a service or a job.
+pub(super) fn project_of(spec: &Spec) -> Option<PathId> {
+    PathId::parse(spec.settings().project.as_ref()?, &PathId::root())
+        .ok()
+        .filter(|group| *group == spec.id().parent())
+}
+
+pub(super) fn spec_of(job: &proffer_jobs::Entry) -> Option<&Spec> {
+    Some(&job.record.definition.meaning().ok()?.0)
+}
+
+fn overview(call: &Call, group: &PathId, role: &Role) -> Reply {
+    let (view, all_jobs) = (&call.view, JobCall::new(call));
+    let is_own = |spec: &Spec| project_of(spec).as_ref() == Some(group) && call.access.sees(spec.role());
+    let rollout =
+        view.projects.get(group).filter(|_| call.access.sees(role.as_str())).map(|it| it.status.clone());
+    let (mut all, mut specs) = (Overview { rollout, ..Overview::default() }, Vec::new());
+    for (job, spec) in all_jobs.visible().filter_map(|job| Some((job, spec_of(job).filter(|it| is_own(it))?)))
+    {
+        all.jobs.push(job.id().to_owned());
+        all.volumes.extend(spec.mounts().map(|(name, _)| name));
+        specs.push(spec);
+    }
+    for service in view.desired.tree().services_in(group).filter(|it| is_own(&it.spec)) {
+        all.volumes.extend(super::volumes::records(view, service).into_iter().map(|volume| volume.name));
+        all.ports.extend(view.edge.ports(&service.spec).into_iter().chain(loopback_ports(view, service)));
+        specs.push(&service.spec);
+    }
+    all.network =
+        specs.iter().find_map(|spec| spec.network().filter(|name| *name == group.name())).map(str::to_owned);
+    if specs.is_empty() && all.rollout.is_none() { Err(Fault::missing("Project", group)) } else { ok(&all) }
+}
+
+fn loopback_ports(view: &crate::View, service: &proffer_marathon::Service) -> Vec<PortStatus> {
+    let hosts = view.actual.running(service).filter_map(|it| Some(view.actual.agent(it.agent)?.host.clone()));
+    let hosts = std::collections::BTreeSet::from_iter(hosts);
+    let status = |&(port, container_port): &(proffer_marathon::FixedPort, u16)| PortStatus {
+        service: service.id().to_string(),
+        container_port,
+        protocol: if port.udp { "udp" } else { "tcp" }.into(),
+        edge_port: port.number,
+        loopback: true,
+        addresses: hosts.iter().cloned().collect(),
+        ..PortStatus::default()
+    };
+    service.spec.settings().loopback_ports.iter().map(status).collect()
+}
+
+/// The loop's own list lacks the volumes of the last seconds.
+pub(super) async fn observe(call: &Call) -> Result<(Actual, Vec<Volume>), Fault> {
+    let (cluster, rows) = Box::pin(crate::observe::list(&call.services.jobs.admin))
+        .await
+        .map_err(|error| Fault::new(503, error))?;
+    let mut actual = call.view.actual.clone();
+    actual.observe(cluster);
+    Ok((actual, rows))
+}
+
+async fn is_upgraded(call: &Call) -> Result<bool, Fault> {
+    Ok(call.services.jobs.admin.cluster_version().await.map_err(|error| Fault::new(503, error))?
+        >= level::V0_5)
+}
