@@ -71,12 +71,19 @@ pub(super) async fn discard(ProjectCall { call, role, .. }: ProjectCall<'_>, nam
 
 /// Deletes the copies that no revision refers to.
 pub(super) async fn sweep(project: ProjectCall<'_>) {
-    let (view, prefix) = (project.call.services.view(), prefix(project.group));
+    let (services, prefix) = (&project.call.services, prefix(project.group));
+    let mut unused = list(project).await.unwrap_or_default();
+    let view = services.view();
     let used = view.projects.secret_copies(project.group);
-    for name in list(project).await.unwrap_or_default() {
-        if name.strip_prefix(&prefix).is_some_and(|rest| !rest.contains('.')) && !used.contains(&name) {
-            discard(project, name).await;
-        }
+    unused.retain(|name| {
+        name.strip_prefix(&prefix).is_some_and(|rest| !rest.contains('.')) && !used.contains(name)
+    });
+    // An instance that is no longer active may not know the newest revision. Its commit fails.
+    if unused.is_empty() || services.change_projects(|_, _, _| ()).await.is_err() {
+        return;
+    }
+    for name in unused {
+        discard(project, name).await;
     }
 }
 
