@@ -492,6 +492,7 @@ async fn health() -> HealthServer<impl Health> {
     reporter.set_serving::<AgentServiceServer<agent::Agents>>().await;
     reporter.set_serving::<AdminServiceServer<admin::Admin>>().await;
     reporter.set_serving::<AccessServiceServer<access::Access>>().await;
+    reporter.set_serving::<DelegationServiceServer<access::delegation::Delegation>>().await;
     reporter.set_serving::<ScalingServiceServer<scaling::Scaling>>().await;
     reporter.set_serving::<ProxyServiceServer<proxy::Proxy>>().await;
     server
@@ -506,6 +507,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         AgentServiceServer::<agent::Agents>::NAME,
         AdminServiceServer::<admin::Admin>::NAME,
         AccessServiceServer::<access::Access>::NAME,
+        DelegationServiceServer::<access::delegation::Delegation>::NAME,
         ProxyServiceServer::<proxy::Proxy>::NAME,
         ScalingServiceServer::<scaling::Scaling>::NAME,
     ];
