@@ -366,6 +366,8 @@ async fn each_method_is_open_to_those_whom_the_table_names() {
             };
             // No account but that of the services daemon reads a key back.
             let allowed = allowed && (rpc != Rpc::GetCertificates || *name == "root");
+            // Nor does any other act for an author, unless it administers the cluster.
+            let allowed = allowed && (rpc != Rpc::Delegate || ["root", "admin:/"].contains(name));
             if let_in != allowed {
                 wrong.entry(name).or_default().push(format!("{rpc:?}: {told}"));
             }
