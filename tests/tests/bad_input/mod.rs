@@ -30,7 +30,6 @@ async fn every_bad_request_is_refused_and_changes_nothing() {
     for ((name, ask, (code, reason, says)), entries) in rows {
         println!("{name}");
         bench.ready().await;
-        let began = std::time::Instant::now();
         let (index, before) = bench.state().await;
         let result = bench.play(ask(&bench)).await;
         let (got, got_reason, message) = match &result {
@@ -48,8 +47,7 @@ async fn every_bad_request_is_refused_and_changes_nothing() {
             wrong.push(format!("{name}: changed the state\n{before}\nto\n{after}"));
         }
         // Other calls that are refused as a whole are not even proposed. The clock may have moved the log besides.
-        let ticks = 1 + began.elapsed().as_millis() as u64 / proffer_types::limits::TICK_MS;
-        if *code != Code::Ok && later > index + ticks + entries {
+        if *code != Code::Ok && later > index + 1 + entries {
             wrong.push(format!("{name}: the log went from {index} to {later}"));
         }
     }
