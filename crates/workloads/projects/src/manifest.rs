@@ -8,6 +8,8 @@ use proffer_marathon::{Invalid, PathId, Spec, Warning, parse_document};
 use proffer_types::Role;
 use serde_json::json;
 
+use crate::segments::segments;
+
 /// Valid definitions, all in the project's group.
 #[derive(Debug, Default)]
 pub struct Manifest {
@@ -54,7 +56,7 @@ impl Work {
 
 impl Manifest {
     /// # Errors
-    /// A definition is invalid or outside `group`.
+    /// A definition is invalid, repeated or outside `group`.
     pub fn parse(group: &PathId, request: &RolloutRequest) -> Result<Self, Invalid> {
         let role = Role::new(group.top().name()).map_err(|why| Invalid::rule("/id", why.to_string()))?;
         let mut manifest = Self::default();
@@ -62,8 +64,12 @@ impl Manifest {
             let work = match step {
                 Step::Deploy(apps) => {
                     let (document, warnings) = parse_document(&json!({"id": group, "apps": apps}))?;
-                    let ids = document.services.iter().map(|it| it.id().clone());
-                    manifest.services.extend(ids);
+                    for spec in &document.services {
+                        let is_repeated = !manifest.services.insert(spec.id().clone());
+                        if is_repeated && !manifest.only_leaves_segments(spec) {
+                            return Err(Invalid::rule("/id", format!("{} is defined twice", spec.id())));
+                        }
+                    }
                     Work::Services(document.services, warnings)
                 }
                 Step::Run(job) => {
@@ -89,6 +95,12 @@ impl Manifest {
             return Err(Invalid::rule("/id", format!("{id} must be in the group {group}")));
         }
         Ok(manifest)
+    }
+
+    /// Whether `later` is the second half of a [change of networks](crate::bridge_segments).
+    fn only_leaves_segments(&self, later: &Spec) -> bool {
+        let (new, mut earlier) = (segments(later), self.apps().filter(|(_, it)| it.id() == later.id()));
+        earlier.all(|(_, it)| segments(it) != new && new.is_subset(&segments(it)))
     }
 
     /// Its services, each with the index of its stage.

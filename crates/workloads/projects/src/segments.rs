@@ -8,7 +8,7 @@ use proffer_types::record::DEFAULT_SEGMENT;
 
 use crate::{Manifest, Observed};
 
-fn segments(spec: &Spec) -> BTreeSet<&str> {
+pub(crate) fn segments(spec: &Spec) -> BTreeSet<&str> {
     let named = &spec.settings().segments;
     named.iter().map(String::as_str).chain(named.is_empty().then_some(DEFAULT_SEGMENT)).collect()
 }

@@ -97,6 +97,7 @@ fn a_manifest_stays_in_its_group() {
     let request = |step| RolloutRequest { steps: vec![deploy("web", "v1"), step], ..Default::default() };
     let outside = RolloutRequest { remove: [(id("/ads/web"), 0)].into(), ..request(deploy("db", "v1")) };
     for (request, cause) in [
+        (request(deploy("web", "v2")), "defined twice"),
         (request(deploy("/ads/web", "v1")), "/ads/web"),
         (request(migrate("inner.job", "v1")), "must be in the group"),
         (outside, "must be in the group"),
@@ -201,6 +202,7 @@ fn a_service_leaves_a_segment_only_after_the_old_instances_have_gone() {
         let mut request = RolloutRequest { steps: vec![apps(wanted)], ..Default::default() };
         let manifest = Manifest::parse(&shop(), &request).unwrap();
         bridge_segments(&mut request, &manifest, model.observed());
+        Manifest::parse(&shop(), &request).unwrap();
         assert_eq!(request.steps, Vec::from_iter(first.into_iter().chain([wanted]).map(apps)));
     }
 }
