@@ -41,7 +41,7 @@ pub(super) async fn check(call: &Call, tree: &Tree) -> Result<Vec<String>, Fault
         let hosts = BTreeSet::from_iter(outdated.map(|it| it.agent));
         let replaces = !hosts.is_empty() || (old.is_none() && (prunes || vacated.contains(new.spec.role())));
         let mut workload = Workload { replaces, ..Workload::of(&new.spec) };
-        if replaces && old.is_none_or(|old| old.spec.has_own_data() || stops_first(&new.spec)) {
+        if replaces && old.is_none_or(|old| old.spec.has_own_data() || new.spec.stops_first()) {
             if fresh.is_none() && !workload.volumes.is_empty() {
                 fresh = Some(super::projects::observe(call).await?.0);
             }
@@ -93,14 +93,6 @@ async fn new_networks(call: &Call, changed: &[(Option<&Service>, &Service)]) -> 
         }
         why => Ok(why.into_iter().collect()),
     }
-}
-
-/// Whether an instance may stop before any successor works.
-fn stops_first(spec: &Spec) -> bool {
-    let size = u64::from(spec.instances());
-    spec.has_own_data()
-        || spec.sizing() == Sizing::PerAgent
-        || spec.upgrade_strategy().minimum_health_capacity.mul_ceil(size) < size
 }
 
 /// Finds the agents for the successors of the instances on `hosts`. Room is the planner's concern.

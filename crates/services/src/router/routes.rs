@@ -180,7 +180,9 @@ impl Routes {
     ) -> Self {
         let mut all = Self::default();
         let (mut applicants, mut kept) = (Vec::new(), Vec::new());
+        let mut removed = BTreeSet::from_iter(earlier.iter().map(|it| it.id()));
         for service in services {
+            removed.remove(service.id());
             kept.extend(held(service, before));
             let (exposed, warnings) = labels::read(&service.spec);
             if !warnings.is_empty() {
@@ -197,7 +199,7 @@ impl Routes {
             applicants.extend(exposed.into_iter().map(|exposed| Applicant::new(service, exposed)));
         }
         if applicants.len() > current {
-            admit_earlier(&mut entries, &applicants, current, all.claims.clone());
+            admit_earlier(&mut entries, &applicants, current, &removed, all.claims.clone());
             cover_prefixes(&mut entries, &applicants, current);
         }
         all.group(entries, &applicants, current);
@@ -365,14 +367,24 @@ fn held_by_earlier(earlier: &[&Service], applicants: &[Applicant<'_>], before: &
 }
 
 /// Adds the applicants from `first` on to the entries that are free, or that their own service or group has.
-fn admit_earlier(entries: &mut Entries, applicants: &[Applicant<'_>], first: usize, mut claims: Claims) {
+/// A service in `removed` also shares those of its role, because it serves until its successor works.
+fn admit_earlier(
+    entries: &mut Entries,
+    applicants: &[Applicant<'_>],
+    first: usize,
+    removed: &BTreeSet<&PathId>,
+    mut claims: Claims,
+) {
     for (at, applicant) in applicants.iter().enumerate().skip(first) {
         for entry in applicant.entries() {
             let members = || entries.get(&entry).into_iter().flatten().map(|at| &applicants[*at]);
             let wanted = applicant.claims(&entry);
             let is_free =
                 wanted.iter().all(|claim| claim.holder_in(&claims).is_none_or(|by| claim.is_kin(by)));
-            let is_own = members().any(|member| member.service.id() == applicant.service.id());
+            let own = applicant.service;
+            let is_own = members().map(|it| it.service).any(|it| {
+                it.id() == own.id() || (removed.contains(own.id()) && it.spec.role() == own.spec.role())
+            });
             if (is_free || is_own) && members().all(|it| it.configuration() != applicant.configuration()) {
                 wanted.into_iter().for_each(|claim| _ = claims.entry(claim.key).or_insert(claim.holder));
                 entries.entry(entry).or_default().insert(at);

@@ -10,7 +10,7 @@ use proffer_marathon::{GroupSettings, Invalid, PathId, Service, Spec, Tree, team
 use crate::assess::assess;
 use crate::deployment::changed_groups;
 use crate::ids::{scramble, uuid_text, with_version};
-use crate::order::is_blocked;
+use crate::order::{is_blocked, successors};
 use crate::{Action, Actual, Change, Deployment, Desired, InstanceId, Step};
 
 /// How many deployments of one team can run at once. Removals and rollbacks are always possible.
@@ -128,7 +128,10 @@ impl Desired {
 
     /// Cancels a deployment, and deploys the definitions from before it.
     pub fn roll_back(&self, deployment: &str, request: &Request) -> Submitted {
-        let deployment = self.running(deployment)?;
+        self.undo(self.running(deployment)?, format!("rolled back by {}", caller(request)), request)
+    }
+
+    fn undo(&self, deployment: &Deployment, reason: String, request: &Request) -> Submitted {
         let mut edit = self.edit(request.now);
         let mut kept: BTreeSet<&PathId> = self.tree.services().keys().collect();
         for (id, change) in &deployment.changes {
@@ -158,7 +161,6 @@ impl Desired {
                 None => drop(edit.remove_group(id)),
             }
         }
-        let reason = format!("rolled back by {}", caller(request));
         self.revert(deployment, edit.finish()?, deployment.changes.keys(), reason, request)
     }
 
@@ -174,6 +176,12 @@ impl Desired {
 
     /// Fails a deployment, and returns its services to their stable versions. Those without one are held.
     pub(crate) fn revert_automatically(&self, deployment: &Deployment, reason: &str, now: u64) -> Submitted {
+        let request = Request { now, author: deployment.author.clone(), ..Request::default() };
+        let outcome = format!("the deployment {reason}, and was reverted");
+        // The predecessor can return only if its successor leaves.
+        if deployment.has_predecessor() {
+            return self.undo(deployment, outcome, &request);
+        }
         let mut edit = self.edit(now);
         let mut next = self.clone();
         let mut restored = Vec::new();
@@ -187,14 +195,7 @@ impl Desired {
                 None => {}
             }
         }
-        let request = Request { now, author: deployment.author.clone(), ..Request::default() };
-        next.revert(
-            deployment,
-            edit.finish()?,
-            restored,
-            format!("the deployment {reason}, and was reverted"),
-            &request,
-        )
+        next.revert(deployment, edit.finish()?, restored, outcome, &request)
     }
 
     fn revert<'a>(
@@ -266,6 +267,11 @@ impl Desired {
         let stage = promoted.changes.values_mut().filter(|change| change.stage == deployment.reached);
         stage.for_each(|change| change.canaries = 0);
         Ok(next)
+    }
+
+    /// Whether the deployment of a service waits for nothing but its promotion.
+    pub fn awaits_promotion(&self, id: &PathId, actual: &Actual, now: u64) -> bool {
+        self.deployment_of(id).is_some_and(|it| self.promotable(it, actual, now).is_ok())
     }
 
     /// The services that wait for promotion, or why it is too early.
@@ -413,6 +419,8 @@ impl Desired {
         let depths = target.depths();
         let removes = changed.iter().any(|id| target.get(id).is_none());
         let old_depths = if removes { self.tree.depths() } else { BTreeMap::new() };
+        let kept = changed.iter().filter(|_| removes && reverts.is_none()).filter_map(|id| target.get(id));
+        let started = Vec::from_iter(kept.map(|it| &it.spec));
         let mut changes = BTreeMap::new();
         for id in changed {
             let (old, new) = (self.tree.get(id), target.get(id));
@@ -452,6 +460,9 @@ impl Desired {
                 depth,
                 stage: 0,
                 after,
+                successors: old
+                    .filter(|_| new.is_none())
+                    .map_or(Vec::new(), |it| successors(&it.spec, &started)),
                 early: false,
                 canaries: if gated { canaries.min(service.spec.instances()) } else { 0 },
             };

@@ -52,6 +52,9 @@ pub struct Change {
     /// Dependencies that other deployments are still changing.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) after: Vec<PathId>,
+    /// For a removal: the services that take over its ports. It keeps serving until they work.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) successors: Vec<PathId>,
     /// It has begun before its stage, because its own dependencies were met.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) early: bool,
@@ -175,11 +178,17 @@ impl Deployment {
         self.changes.iter().filter(|(_, change)| change.stage == self.reached)
     }
 
-    /// Assigns the stages: removals with dependents first, then the rest with dependencies first.
+    /// Whether a removed service still serves in place of its successors.
+    pub(crate) fn has_predecessor(&self) -> bool {
+        self.changes.values().any(|it| !it.successors.is_empty() && it.stage > self.reached)
+    }
+
+    /// Assigns the stages: removals with dependents first, the rest with dependencies first, and removals that have successors.
     pub(crate) fn order(&mut self) {
         let key = |change: &Change| match change.action {
-            Action::Stop => (false, u32::MAX - change.depth),
-            _ => (true, change.depth),
+            Action::Stop if change.successors.is_empty() => (0, u32::MAX - change.depth),
+            Action::Stop => (2, u32::MAX - change.depth),
+            _ => (1, change.depth),
         };
         let mut keys: Vec<_> = self.changes.values().map(key).collect();
         keys.sort_unstable();

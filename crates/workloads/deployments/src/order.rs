@@ -3,14 +3,31 @@
 
 use std::collections::BTreeSet;
 
-use proffer_marathon::{PathId, Spec};
+use proffer_marathon::{PathId, Spec, labels};
 
 use crate::assess::{Assessment, Mode};
 use crate::{Action, Change, Deployment, Desired, State};
 
 /// The dependencies in other deployments that a change still waits for. Depths only decrease, so waits have no cycle.
 pub(crate) fn blockers<'a>(desired: &'a Desired, change: &'a Change) -> impl Iterator<Item = &'a PathId> {
-    change.after.iter().filter(|id| desired.unfinished(id).is_some_and(|(_, it)| it.depth < change.depth))
+    let is_below = |id: &&PathId| desired.unfinished(id).is_some_and(|(_, it)| it.depth < change.depth);
+    let is_starting = |id: &&PathId| desired.unfinished(id).is_some_and(|(_, it)| it.action != Action::Stop);
+    change.after.iter().filter(is_below).chain(change.successors.iter().filter(is_starting))
+}
+
+/// The services among `started` that must work before `old` stops. As in an upgrade, both then run side by side.
+/// Only projects and sets have renames: Marathon's clients expect removals to come first.
+pub(crate) fn successors(old: &Spec, started: &[&Spec]) -> Vec<PathId> {
+    let is_renamable = old.settings().project.is_some() || old.labels().contains_key(labels::SET);
+    let holds_agent = old.has_own_data()
+        || old.written_directories().next().is_some()
+        || !old.settings().loopback_ports.is_empty()
+        || old.ports().iter().any(|it| it.host_port != 0);
+    if !is_renamable || holds_agent || old.instances() == 0 || old.ports().is_empty() {
+        return Vec::new();
+    }
+    let heirs = started.iter().filter(|it| it.role() == old.role() && !it.ports().is_empty());
+    heirs.filter(|it| !it.stops_first()).map(|it| it.id().clone()).collect()
 }
 
 pub(crate) fn is_blocked(desired: &Desired, deployment: &Deployment, change: &Change) -> bool {
@@ -74,7 +91,7 @@ fn needs_stage(spec: &Spec, deployment: &Deployment, change: &Change) -> bool {
         deployment.changes.values().filter(|it| (deployment.reached..=change.stage).contains(&it.stage));
     change.canaries > 0
         || earlier.any(|it| match it.action {
-            Action::Stop => true,
+            Action::Stop => it.successors.is_empty(),
             Action::Start => false,
             Action::Scale | Action::Restart => {
                 writes && it.stage > deployment.reached && !it.early && !std::ptr::eq(it, change)

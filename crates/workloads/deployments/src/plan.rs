@@ -363,6 +363,8 @@ impl<'a> Planner<'a> {
     fn deployments(&mut self) {
         for deployment in self.desired.deployments() {
             if let Some((reason, revert)) = self.overdue.get(deployment.id.as_str()) {
+                // A failure would stop the predecessor, which is the one that serves.
+                let revert = *revert || deployment.has_predecessor();
                 match revert.then(|| self.next.revert_automatically(deployment, reason, self.now)) {
                     Some(Ok((next, _))) => self.next = next,
                     Some(Err(why)) => {

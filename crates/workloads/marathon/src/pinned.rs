@@ -82,6 +82,14 @@ impl Spec {
         self.written_host_path().is_some() && self.pinning() == Some(true)
     }
 
+    /// Whether an instance may stop before any successor works.
+    pub fn stops_first(&self) -> bool {
+        let size = u64::from(self.instances());
+        self.has_own_data()
+            || self.sizing() == Sizing::PerAgent
+            || self.upgrade_strategy().minimum_health_capacity.mul_ceil(size) < size
+    }
+
     /// Whether a further instance would lack the data of the others, or overwrite it.
     pub fn has_own_data(&self) -> bool {
         self.is_resident() || self.is_pinned()

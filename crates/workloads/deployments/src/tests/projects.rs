@@ -138,3 +138,34 @@ fn a_worker_that_exits_after_a_while_is_restarted_promptly() {
     });
     assert_eq!(delays, [1_150, 1_000]);
 }
+
+#[test]
+fn a_renamed_service_serves_until_its_successor_works() {
+    let web = |name: &str, cmd: &str, more: serde_json::Value| {
+        let mut labels = json!({labels::PROJECT: "shop"});
+        labels.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
+        app(name, cmd, 1, json!({"ports": [15_001], "labels": labels}))
+    };
+    let rename = |cluster: &mut Cluster, new: Spec| {
+        let edit = cluster.try_edit(true, |edit| {
+            edit.remove(&path("/old"));
+            edit.put(new);
+        });
+        edit.unwrap();
+        cluster.wait(30_000);
+        cluster.fail_over();
+        cluster.wait(30_000);
+    };
+    let mut cluster = Cluster::new(2, 4);
+    cluster.deploy(web("/old", "v1", json!({})));
+    let first = cluster.tasks_of("/old");
+    rename(&mut cluster, web("/new", "sick1", json!({labels::PROGRESS_DEADLINE: "10s"})));
+    assert_eq!((cluster.census(), cluster.status("/old")), ("v1=1".into(), Status::Running));
+    // The second replaces the deployment of the first.
+    for cmd in ["sick2", "sick3"] {
+        rename(&mut cluster, web("/new", cmd, json!({})));
+        assert_eq!(cluster.tasks_of("/old"), first);
+    }
+    rename(&mut cluster, web("/new", "v2", json!({})));
+    assert!(cluster.census() == "v2=1" && cluster.is_idle(), "{}", cluster.census());
+}
