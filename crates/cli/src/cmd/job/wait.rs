@@ -13,7 +13,7 @@ use crate::render::{Out, job as render, tell};
 
 /// How long polling may fail, as during a failover or an upgrade.
 const OUTAGE: Duration = Duration::from_secs(300);
-/// How long a run may have no task before the cause is printed.
+/// How long a run may have no task, or an unreachable one, before the cause is printed.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(2);
 /// The shortest time between two lines with counts.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(2);
@@ -59,7 +59,7 @@ async fn follow(cluster: &Cluster, run: &mut Run) -> Result<(), Failure> {
             (counts, printed_at) = (render::counts(run), Instant::now());
             tell!("{counts}");
         }
-        if run.running > 0 {
+        if run.running > 0 && run.unreachable == 0 {
             busy_at = Instant::now();
         } else if busy_at.elapsed() >= EXPLAIN_AFTER {
             busy_at = Instant::now();
