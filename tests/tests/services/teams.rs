@@ -189,7 +189,7 @@ fn command(rng: &mut Rng) -> String {
             "proffer job create eng.j{n} --force --priority {size} --{} 3 --cpus {cpus} --mem 32MiB -- sleep 5; proffer job run eng.j{n}",
             rng.one_of(&["array", "gang"])
         ),
-        18..=20 => manifest(rng.below(10), n, cpus, size),
+        18..=20 => manifest(rng.below(10), n, cpus, size, rng.below(2) == 0),
         _ => format!(
             "proffer service run {} --cpus 0.1 -- sleep 3600",
             rng.one_of(&["ads/x", "web-ads", "eng/web.ads"])
@@ -198,7 +198,8 @@ fn command(rng: &mut Rng) -> String {
 }
 
 /// Sends a manifest that no client would: it may name the services, jobs, secrets and volumes of `ads`, or ask for privileges.
-fn manifest(twist: u64, n: u64, cpus: &str, size: u64) -> String {
+/// With `in_set`, it is part of a set that prunes, and has the name of a set of `ads`.
+fn manifest(twist: u64, n: u64, cpus: &str, size: u64, in_set: bool) -> String {
     let (name, volume) = (format!("p{}", n % 2), format!("m{n}"));
     let labels = json!({"com.docker.compose.project": format!("eng/{name}"), "PROFFER_VOLUME:/v": volume});
     let app = json!({"id": format!("/eng/{name}/a"), "cmd": "sleep 3600", "cpus": cpus.parse::<f64>().expect("a number"), "mem": 32, "labels": labels});
@@ -223,9 +224,20 @@ fn manifest(twist: u64, n: u64, cpus: &str, size: u64) -> String {
         }
         _ => {}
     }
+    let mut route = format!("projects/{group}::deploy");
+    if in_set {
+        let mut set = json!({"set": "all", "adopt": true, "prune": true});
+        // The same definitions, outside of a project.
+        match (n, manifest["steps"][0].clone()) {
+            (0, step) if step["run"].is_object() => set["jobs"] = json!([step["run"]]),
+            (1, step) if step["deploy"].is_array() => set["services"] = step["deploy"].clone(),
+            _ => set["projects"] = json!([{"group": format!("/{group}"), "manifest": manifest}]),
+        }
+        (route, manifest) = ("apply".into(), set);
+    }
     format!(
         "curl -sfk -H \"Authorization: Bearer $PROFFER_TOKEN\" --json '{manifest}' \
-         \"https://${{PROFFER_MASTER%%,*}}/proffer/v1/projects/{group}::deploy?force=true\""
+         \"https://${{PROFFER_MASTER%%,*}}/proffer/v1/{route}?force=true\""
     )
 }
 
@@ -259,8 +271,12 @@ async fn random_commands_of_one_team_leave_the_other_its_share_and_names() {
         let shop = teams.ok("ads", &format!("proffer network create shop --role ads >&2; {show}")).await;
         let owned = "proffer -q job list; proffer -q service list; proffer service show --definition ads/web
             proffer -q run --role ads --cpus 0.01 --mem 32MiB --secret ads/key=key -- cat /run/secrets/key";
+        let adopt = "proffer service show --definition ads/web | proffer apply - --set all --adopt --wait";
+        teams.ok("ads", adopt).await;
         let before = teams.ok("ads", &format!("echo ads | proffer secret put ads/key >&2; {owned}")).await;
-        teams.ok("eng", &manifest(9, 0, "0.1", 100)).await;
+        for in_set in [false, true] {
+            teams.ok("eng", &manifest(9, 0, "0.1", 100, in_set)).await;
+        }
         for _ in 0..STEPS {
             let command = command(&mut rng);
             let ran = teams.sh("eng", &command).await;

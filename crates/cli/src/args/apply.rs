@@ -9,6 +9,8 @@ use super::service::ChangeArgs;
 
 #[derive(Debug, Args)]
 #[command(
+    // --prune waits too.
+    mut_arg("timeout", |it| it.requires(clap::builder::Resettable::Reset)),
     after_help = "Examples:\n  proffer apply deploy/ --dry-run\n  proffer apply deploy/ --set shop --prune --wait"
 )]
 pub(crate) struct ApplyArgs {

@@ -26,6 +26,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         }
         ["POST", "projects", rest @ ..] => return Box::pin(projects::change(call, rest)).await,
         ["POST", "compose"] => return Box::pin(projects::pasted::route(call)).await,
+        ["POST", "apply"] => return Box::pin(projects::sets::route(call)).await,
         ["PUT", "jobs"] => return super::jobs::dry_run(call).await,
         ["DELETE", "deployments", id] if !call.flag("force", false)? => {
             deployments::revert(call, deployments::find(call, id)?).await?

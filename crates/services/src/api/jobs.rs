@@ -13,7 +13,7 @@ use proffer_jobs::{
 use proffer_marathon::preview::{Action, Effect, difference};
 use proffer_marathon::repeated_keys;
 use proffer_types::{Role, level};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::access::Access;
 use super::call::Call;
@@ -120,20 +120,24 @@ impl<'a> JobCall<'a> {
         self.call.services.jobs.change(id, guarded).await?
     }
 
-    /// Ends the project's revision that could undo a user's change, unless that is refused. Returns a warning.
+    /// Ends the revisions that could undo a user's change, unless that is refused. Returns a warning for each.
     async fn overrule<T>(
         &self,
         id: &str,
         change: impl FnOnce(&Jobs, u64) -> Result<T, Fault>,
-    ) -> Result<Option<String>, Fault> {
+    ) -> Result<Vec<String>, Fault> {
         let Call { services, access, guard, .. } = self.call;
-        let project = services.view().projects.of_job(id);
-        if guard.is_some() || project.is_none_or(|it| !access.changes_project(&it)) {
-            return Ok(None);
+        if guard.is_some() || services.view().projects.of_job(id, |it| access.changes_project(it)).is_empty()
+        {
+            return Ok(Vec::new());
         }
         change(&services.jobs.snapshot().jobs, self.call.now)?;
-        let (id, author) = (id.to_owned(), access.author());
-        Ok(services.change_projects(move |all, _, _| all.overrule_job(&id, &author)).await?)
+        let (id, access) = (id.to_owned(), access.clone());
+        let warnings = services.change_projects(move |all, _, _| {
+            let holders = all.of_job(&id, |it| access.changes_project(it));
+            holders.iter().filter_map(|it| all.overrule_job(it, &id, &access.author())).collect()
+        });
+        Ok(warnings.await?)
     }
 
     /// Gives a job its role, if the caller may define it there.
@@ -250,6 +254,17 @@ impl<'a> JobCall<'a> {
         warnings.extend(self.overrule(&id, change.clone()).await?);
         let (entry, is_new) = self.change(&id, change).await?;
         Ok((entry, is_new, warnings))
+    }
+
+    /// Whether defining it would change nothing but its version.
+    pub(super) fn has(&self, job: &Job, schedules: &[Schedule]) -> bool {
+        let jobs = &self.snapshot.jobs;
+        self.job(&job.id).ok().filter(|old| old.record.definition.job == *job).is_some_and(|old| {
+            let new =
+                jobs.define(Definition::clone(&old.record.definition), Some(schedules.into()), self.call.now);
+            let shown = |entry| self.report().detail(entry, true).definition;
+            new.as_ref().is_ok_and(|new| shown(new) == shown(old))
+        })
     }
 
     pub(super) async fn remove(&self, id: &str, stops_runs: bool) -> Result<Entry, Fault> {
@@ -421,17 +436,35 @@ fn question(definition: &Definition) -> Option<(Role, proffer_types::Quantities)
     quota::question(spec, policy.layout.together().into())
 }
 
-/// Defines a list of jobs, parents first, on a copy of the state.
+/// What storing some jobs would do.
+#[derive(Default)]
+pub(super) struct Rehearsed {
+    pub(super) definitions: Vec<(Job, Vec<Schedule>)>,
+    pub(super) effects: Vec<Effect>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// The route that the client of release 0.5 checks the jobs of an `apply` with.
 pub(super) async fn dry_run(call: &Call) -> Reply {
-    let (jobs, body) = (JobCall::new(call), call.body()?);
-    let (mut draft, mut effects, mut warnings) = (jobs.snapshot.jobs.clone(), Vec::new(), Vec::new());
+    let body = call.body()?;
+    let all = body.as_array().ok_or_else(|| Fault::new(400, "expected a list of jobs"))?;
+    let Rehearsed { effects, warnings, .. } = rehearse(call, all).await?;
+    ok(&json!({"jobs": effects, "warnings": warnings}))
+}
+
+/// Defines a list of jobs, parents first, on a copy of the state.
+pub(super) async fn rehearse(call: &Call, all: &[Value]) -> Result<Rehearsed, Fault> {
+    let jobs = JobCall::new(call);
+    let (mut draft, Rehearsed { mut definitions, mut effects, mut warnings }) =
+        (jobs.snapshot.jobs.clone(), Rehearsed::default());
     require_upgraded(
         &call.services.jobs.admin.clone().with_deadline(MASTERS_DEADLINE).masters().await.unwrap_or_default(),
     )?;
-    for value in body.as_array().ok_or_else(|| Fault::new(400, "expected a list of jobs"))? {
+    for value in all {
         let id = value["id"].as_str().unwrap_or_default();
         let mut define = || {
             let parsed = parse_job(value, None, &draft.zones)?;
+            definitions.push((parsed.job.clone(), parsed.schedules.clone()));
             let definition = jobs.authorize(parsed.job, Mode::Either, jobs.report().cluster.defaults)?;
             if draft.get(id).is_some_and(|old| *old.role() != definition.role) {
                 return Err(Fault::new(409, "another role has a job with this id"));
@@ -449,6 +482,9 @@ pub(super) async fn dry_run(call: &Call) -> Reply {
         };
         let named = |fault: Fault| Fault::new(fault.0.status, format!("job {id}: {}", fault.text()));
         let new = define().map_err(named)?;
+        if new.record.definition.job.is_unknown_to_0_5() {
+            jobs.require_0_6("`requeue` or `giveUpAfter`").await.map_err(named)?;
+        }
         let missing = jobs.check_references(&new.record.definition).await.map_err(named)?;
         warnings.extend(missing.iter().map(|it| format!("job {id}: {it}")));
         let shown = |entry| jobs.report().detail(entry, true).definition;
@@ -465,7 +501,7 @@ pub(super) async fn dry_run(call: &Call) -> Reply {
         });
         draft.set(&id.into(), Some(Arc::new(new)));
     }
-    ok(&json!({"jobs": effects, "warnings": warnings}))
+    Ok(Rehearsed { definitions, effects, warnings })
 }
 
 /// `/proffer/v1/job-queue`. It is not below `jobs`, where `queue` can be a job's id.

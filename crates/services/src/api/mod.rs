@@ -76,6 +76,7 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "volume-groups"] => volumes::list_groups(call),
         ["proffer", "v1", "projects", rest @ ..] => Box::pin(projects::route(call, rest)).await,
         ["proffer", "v1", "compose"] => Box::pin(projects::pasted::route(call)).await,
+        ["proffer", "v1", "apply"] => Box::pin(projects::sets::route(call)).await,
         ["proffer", "v1", "resume"] => Box::pin(resume::route(call)).await,
         ["proffer", "v1", "dry-run", rest @ ..] => Box::pin(dry_run::route(call, rest)).await,
         ["proffer", "v1", "job-queue"] => Box::pin(jobs::queue(call)).await,

@@ -10,7 +10,7 @@ use proffer_marathon::{Document, PathId, Service, Warning, parse_document};
 use serde_json::{Value, json};
 
 use super::call::{Call, Kind, parse_version, split_verb};
-use super::change::Outcome;
+use super::change::{Draft, Outcome};
 use super::fault::{Fault, Reply, ok};
 use super::scale::scale;
 use super::{deployments, groups, packages, projects, records, volumes};
@@ -101,7 +101,7 @@ async fn add(call: &Call) -> Result<Outcome, Fault> {
 /// Creates or replaces services, and removes others in the same deployment.
 pub(super) async fn put(
     call: &Call,
-    mut document: Document,
+    document: Document,
     warnings: Vec<Warning>,
     removed: Vec<PathId>,
 ) -> Result<Outcome, Fault> {
@@ -110,20 +110,28 @@ pub(super) async fn put(
     let exited = Vec::from_iter(ids.filter(|id| call.view.desired.exited(id) != (0, 0)).cloned());
     call.deploy_with_images(move |draft| {
         draft.warn(warnings);
-        for id in &removed {
-            draft.existing(Kind::Any, id)?;
-            draft.edit.remove(id);
-        }
-        for group in document.groups.iter().filter(|group| !group.id.is_root()) {
-            draft.access.require_in(draft.tree, draft.options, &group.id)?;
-        }
-        let services = std::mem::take(&mut document.services);
-        draft.edit.add(document);
-        services.into_iter().try_for_each(|spec| draft.put(spec))?;
+        write(draft, document, &removed)?;
         exited.iter().for_each(|id| _ = draft.edit.restart(id));
         Ok(())
     })
     .await
+}
+
+pub(super) fn write<'a>(
+    draft: &mut Draft<'_>,
+    mut document: Document,
+    removed: impl IntoIterator<Item = &'a PathId>,
+) -> Result<(), Fault> {
+    for id in removed {
+        draft.existing(Kind::Any, id)?;
+        draft.edit.remove(id);
+    }
+    for group in document.groups.iter().filter(|group| !group.id.is_root()) {
+        draft.access.require_in(draft.tree, draft.options, &group.id)?;
+    }
+    let services = std::mem::take(&mut document.services);
+    draft.edit.add(document);
+    services.into_iter().try_for_each(|spec| draft.put(spec))
 }
 
 async fn restart(call: &Call, id: PathId) -> Result<Outcome, Fault> {

@@ -66,7 +66,9 @@ fn users(
         );
     }
     for (group, revision) in call.view.projects.all() {
-        all.extend(revision.pending().map(|it| user(format!("the rollout of {group}"), it)));
+        all.extend(
+            revision.pending().map(|it| user(format!("the rollout of {}", revision.title(group)), it)),
+        );
     }
     for it in call.services.packages.snapshot().installations.values().filter(|it| !it.is_uninstalled()) {
         all.push((format!("package {}", it.name), it.role.clone(), of_package(it)));

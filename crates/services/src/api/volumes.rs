@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_cluster::{Agent, Fit, Short};
 use proffer_deployments::{Desired, Group, Instance, Owner, volumes};
 use proffer_marathon::labels::PINNED;
+use proffer_marathon::project::FileCopy;
 use proffer_marathon::{Claim, PathId, Service, Sizing, Spec, Tree, status};
 use proffer_packages::plan::Survey;
 use proffer_types::AgentId;
@@ -65,8 +66,11 @@ pub(super) fn kept<'a>(
     let mut unmounted = BTreeSet::new();
     for service in changed.filter_map(|id| view.desired.tree().get(id)) {
         let states = |desired| volumes(desired, &view.actual, service.id(), service.spec.role());
-        unmounted.extend(service.spec.mounts().map(|(name, _)| name).filter(|name| !mounted.contains(name)));
         let is_removed = next.tree().get(service.id()).is_none();
+        // A service alternates between the copies of its read-only files.
+        let mounts =
+            service.spec.mounts().filter(|(_, it)| is_removed || FileCopy::stem(&it.volume).is_none());
+        unmounted.extend(mounts.map(|(name, _)| name).filter(|name| !mounted.contains(name)));
         for ((_, volume, before), (.., after)) in states(&view.desired).into_iter().zip(states(next)) {
             if (is_removed && after != VolumeUse::Wiping)
                 || (before == VolumeUse::Attached && after == VolumeUse::Detached)

@@ -8,7 +8,7 @@
 //! | `state/…`, `history/…` | the [`record`]s of [`services`] |
 //! | `package:NAME` | those of [`packages`] |
 //! | `job/ID/PART`, `jobs` | those of [`jobs`], and their generation |
-//! | `project/GROUP`, `rollout/GROUP`, `releases/GROUP` | those of [`projects`] |
+//! | `project/GROUP`, `rollout/GROUP`, `releases/GROUP`, `set/TEAM/ID` | those of [`projects`] |
 //! | `edge:CLAIM`, `suspended:NAME`, `teardown` | plain values of the edge proxy and of a [teardown](crate::teardown) |
 
 mod budget;

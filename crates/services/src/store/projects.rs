@@ -1,4 +1,4 @@
-//! The records of Compose projects, each under a prefix and the project's group.
+//! The records of Compose projects, each under a prefix and the project's group, and those of sets.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use tokio::sync::Mutex;
 use super::{Error, Store, decode, encode, record, services, unreadable};
 
 const ROLLOUT: &str = "rollout/";
+const SET: &str = "set/";
 const RELEASES: &str = "releases/";
 const IDENTITY: &str = "project/";
 
@@ -38,7 +39,9 @@ fn entry(prefix: &str, group: &PathId, value: Option<&impl Serialize>) -> (Strin
 }
 
 pub(crate) async fn load_revisions(store: &Store) -> Result<Projects, Error> {
-    Ok(Projects::load(load(store, ROLLOUT).await?, load(store, RELEASES).await?))
+    let mut revisions = load(store, SET).await?;
+    revisions.append(&mut load(store, ROLLOUT).await?);
+    Ok(Projects::load(revisions, load(store, RELEASES).await?))
 }
 
 /// Replaces the stored services and revisions atomically. A revision's progress may exceed its team's share.
@@ -52,7 +55,8 @@ pub(crate) async fn commit(
     for (group, revision) in new.1.changed_revisions(old.1) {
         let is_new =
             revision.is_some_and(|new| old.1.get(group).is_none_or(|it| it.status.id != new.status.id));
-        batch.set_all(team(group), [entry(ROLLOUT, group, revision)], is_new)?;
+        let is_set = new.1.get(group).or(old.1.get(group)).is_some_and(|it| it.set.is_some());
+        batch.set_all(team(group), [entry(if is_set { SET } else { ROLLOUT }, group, revision)], is_new)?;
     }
     for (group, releases) in new.1.changed_releases(old.1) {
         // A team at its share loses the oldest first.

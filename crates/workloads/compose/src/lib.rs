@@ -182,13 +182,6 @@ impl Project {
         }
     }
 
-    /// The query that tells a dry run of other definitions what the project creates.
-    pub fn planned(&self) -> String {
-        let secrets = self.secrets.keys().map(|name| format!("&secret={}/{name}", self.role()));
-        let volumes = self.volumes.keys().map(|name| format!("&volume={}/{name}", self.role()));
-        secrets.chain(volumes).chain(["&planned".into()]).collect()
-    }
-
     /// The group with all its apps.
     pub fn definition(&self) -> Value {
         json!({"id": self.group, "apps": Vec::from_iter(self.apps())})

@@ -14,7 +14,7 @@ use crate::merge::overlay;
 use crate::network::{self, Mode};
 use crate::project::Context;
 use crate::resources::{self, Parameters};
-use crate::storage::{Storage, is_stateless};
+use crate::storage::{Storage, choose_versions, is_stateless};
 use crate::variables::Values;
 use crate::{Entry, Source, command, dotenv, job_id, keys, ports, swarm};
 
@@ -54,6 +54,7 @@ impl Service<'_> {
         if !followed.is_empty() {
             labels.insert(labels::CONTENT.into(), hex(&digest(&(labels.get(labels::CONTENT), followed))));
         }
+        choose_versions(context, &mut labels);
         if !self.after_start.is_empty() {
             labels.insert(labels::AFTER_START.into(), self.after_start.join(","));
         }
@@ -129,6 +130,7 @@ impl Service<'_> {
     pub(crate) fn job(&self, context: &mut Context<'_>) -> Value {
         let field = self.field;
         let Task { fields: mut run, docker, volumes, mut labels } = self.task(context, true);
+        choose_versions(context, &mut labels);
         if self.instances() != Some(1) {
             field.refuse("is a job, which runs once", "remove its replicas, scale or deploy.mode");
         }

@@ -4,6 +4,7 @@ mod copy;
 mod grants;
 mod local;
 mod sources;
+mod versions;
 
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
@@ -16,6 +17,7 @@ use crate::project::Context;
 use crate::resources::Parameters;
 use crate::{INITIAL_VOLUME_BYTES, keys};
 pub(crate) use sources::Sources;
+pub(crate) use versions::choose_versions;
 
 /// Entries of one of a service's lists. More than any definition can hold, even with repetitions.
 const ENTRIES_MAX: usize = 256;

@@ -29,6 +29,29 @@ pub struct Survey {
     pub ended_rollout: u64,
     /// `None` unless this release has deployed it.
     pub identity: Option<Identity>,
+    /// The volumes with its read-only files, the most recently used first.
+    pub copies: Vec<FileCopy>,
+}
+
+/// A volume with one version of a read-only local path. A path has several, so that an upload spares the versions in use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FileCopy {
+    /// Its name.
+    pub volume: String,
+    /// The number of its agent.
+    pub agent: u64,
+    /// The content label of the definitions that need it; `None` if there are none.
+    pub content: Option<String>,
+}
+
+impl FileCopy {
+    /// What the names of all copies of one path share, before and after their number; `None` for another kind of volume.
+    pub fn stem(volume: &str) -> Option<(&str, &str)> {
+        let (project, rest) = volume.split_once("__")?;
+        let (number, path) = rest.strip_prefix("copy")?.split_once('.')?;
+        number.bytes().all(|it| it.is_ascii_digit()).then_some((project, path))
+    }
 }
 
 /// What tells a project's volumes and secrets from others of the same names. Like them, it outlives the project.
@@ -202,6 +225,58 @@ pub struct DeployPlan {
     pub rollout: Option<Rollout>,
 }
 
+/// The manifest of `proffer apply`. Its projects are deployed in turn, then its services, and then its jobs.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApplyRequest {
+    /// The set that new services and jobs join.
+    pub set: Option<String>,
+    /// Whether existing ones join it too.
+    pub adopt: bool,
+    /// Whether the set's other members are removed once the services work.
+    pub prune: bool,
+    /// Whether each part must work before the next is deployed. `prune` implies it.
+    pub wait: bool,
+    /// Its Compose projects.
+    pub projects: Vec<AppliedProject>,
+    /// Apps, pods and groups in Marathon's JSON.
+    pub services: Vec<Value>,
+    /// In Metronome's JSON. They are stored, and not run.
+    pub jobs: Vec<Value>,
+}
+
+/// A project of an [`ApplyRequest`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AppliedProject {
+    /// Its group.
+    pub group: PathId,
+    /// The set decides what it prunes.
+    pub manifest: DeployRequest,
+    /// An equal revision with a higher id is not repeated. See [`Survey::ended_rollout`].
+    pub since: Option<u64>,
+}
+
+/// What the deployment of an [`ApplyRequest`] does.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ApplyPlan {
+    /// With those of its projects.
+    pub services: Vec<crate::preview::Effect>,
+    /// Parents first.
+    pub jobs: Vec<crate::preview::Effect>,
+    /// In the request's order.
+    pub projects: Vec<DeployPlan>,
+    /// The services and jobs that are removed.
+    pub pruned: Vec<String>,
+    /// About everything but its projects.
+    pub warnings: Vec<String>,
+    /// The id under which its progress is read, as that of a project.
+    pub id: PathId,
+    /// `None` unless the daemon has accepted the manifest. Its steps are the projects, the services and the jobs.
+    pub rollout: Option<Rollout>,
+}
+
 /// A project's parts, and the volumes that they need.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -282,6 +357,8 @@ pub struct Rollout {
     pub to_prune: BTreeSet<String>,
     /// Those that have been.
     pub pruned: BTreeSet<String>,
+    /// The deployment that stops the pruned services.
+    pub prune_deployment: Option<String>,
     /// The volumes of the pruned services.
     pub kept_volumes: Vec<String>,
     /// Why the rest was not pruned.

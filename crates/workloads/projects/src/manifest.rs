@@ -1,22 +1,25 @@
 //! What a revision deploys, and in which order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use proffer_jobs::{Definition, Schedule, Zones, parse_job};
+use proffer_jobs::{Definition, Job, Schedule, Zones, parse_job};
 use proffer_marathon::project::{RolloutRequest, Step};
-use proffer_marathon::{Invalid, PathId, Spec, Warning, parse_document};
+use proffer_marathon::{GroupSettings, Invalid, PathId, Spec, Warning, parse_document};
 use proffer_types::Role;
 use serde_json::json;
 
-use crate::segments::segments;
+use crate::Set;
+use crate::bridges::is_bridge;
 
-/// Valid definitions, all in the project's group.
+/// Valid definitions. Those of a project are all in its group.
 #[derive(Debug, Default)]
 pub struct Manifest {
     /// Each must be complete before the next begins.
     pub stages: Vec<Stage>,
     /// Every service that it deploys, suspends or removes.
     pub(crate) services: BTreeSet<PathId>,
+    /// The settings of the groups in a set's files.
+    pub groups: Vec<GroupSettings>,
 }
 
 /// One deployment or one run, with the services that must make way for it.
@@ -34,6 +37,10 @@ pub struct Stage {
 pub enum Work {
     Services(Vec<Spec>, Vec<Warning>),
     Job(Box<Migration>),
+    /// In a set: the turn of a project's own revision.
+    Project(PathId),
+    /// In a set: jobs that are stored, and not run.
+    Definitions(Vec<(Job, Vec<Schedule>)>),
 }
 
 /// A job that runs once for each revision.
@@ -50,6 +57,7 @@ impl Work {
         match self {
             Self::Services(specs, _) => specs,
             Self::Job(job) => job.definition.meaning().map_or(&[], |(spec, _)| std::slice::from_ref(spec)),
+            Self::Project(_) | Self::Definitions(_) => &[],
         }
     }
 }
@@ -66,7 +74,7 @@ impl Manifest {
                     let (document, warnings) = parse_document(&json!({"id": group, "apps": apps}))?;
                     for spec in &document.services {
                         let is_repeated = !manifest.services.insert(spec.id().clone());
-                        if is_repeated && !manifest.only_leaves_segments(spec) {
+                        if is_repeated && !manifest.ends_bridge(spec) {
                             return Err(Invalid::rule("/id", format!("{} is defined twice", spec.id())));
                         }
                     }
@@ -80,14 +88,7 @@ impl Manifest {
                     Work::Job(Box::new(Migration { definition, schedules: parsed.schedules, may_fail }))
                 }
             };
-            let due = |all: &BTreeMap<PathId, usize>| {
-                all.iter().filter(|(_, step)| **step == index).map(|(id, _)| id.clone()).collect()
-            };
-            manifest.stages.push(Stage {
-                work,
-                suspend: due(&request.suspend),
-                remove: due(&request.remove),
-            });
+            manifest.push(work, request);
         }
         manifest.services.extend(request.suspend.keys().chain(request.remove.keys()).cloned());
         let defined = manifest.stages.iter().flat_map(|it| it.work.specs()).map(Spec::id);
@@ -97,10 +98,49 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// Whether `later` is the second half of a [change of networks](crate::bridge_segments).
-    fn only_leaves_segments(&self, later: &Spec) -> bool {
-        let (new, mut earlier) = (segments(later), self.apps().filter(|(_, it)| it.id() == later.id()));
-        earlier.all(|(_, it)| segments(it) != new && new.is_subset(&segments(it)))
+    /// # Errors
+    /// A definition is invalid or repeated, or there is none.
+    pub(crate) fn of_set(set: &Set, request: &RolloutRequest) -> Result<Self, Invalid> {
+        let mut manifest = Self::default();
+        set.projects.iter().for_each(|(group, _)| manifest.push(Work::Project(group.clone()), request));
+        if !set.services.is_empty() {
+            let (document, _) = parse_document(&json!(set.services))?;
+            manifest.services.extend(document.services.iter().map(|it| it.id().clone()));
+            manifest.groups = document.groups;
+            manifest.push(Work::Services(document.services, Vec::new()), request);
+        }
+        if !set.jobs.is_empty() {
+            manifest.push(Work::Definitions(set.jobs.clone()), request);
+        }
+        if manifest.stages.is_empty() {
+            Err(Invalid::rule("/", "there is nothing to deploy"))
+        } else {
+            Ok(manifest)
+        }
+    }
+
+    fn push(&mut self, work: Work, request: &RolloutRequest) {
+        let [suspend, remove] = [&request.suspend, &request.remove].map(|all| {
+            Vec::from_iter(
+                all.iter().filter(|(_, stage)| **stage == self.stages.len()).map(|(id, _)| id.clone()),
+            )
+        });
+        self.services.extend(suspend.iter().chain(&remove).cloned());
+        self.stages.push(Stage { work, suspend, remove });
+    }
+
+    /// Whether `later` is the second half of a [`bridge`](crate::bridge).
+    fn ends_bridge(&self, later: &Spec) -> bool {
+        self.apps().filter(|(_, it)| it.id() == later.id()).all(|(_, it)| is_bridge(it, later))
+    }
+
+    /// The ids of the jobs that it runs or stores.
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = &String> {
+        let stored = self.stages.iter().flat_map(|stage| match &stage.work {
+            Work::Definitions(all) => all.as_slice(),
+            _ => &[],
+        });
+        self.migrations().map(|it| &it.definition.job).chain(stored.map(|(job, _)| job)).map(|it| &it.id)
     }
 
     /// Its services, each with the index of its stage.
@@ -126,7 +166,7 @@ impl Manifest {
     pub fn migrations(&self) -> impl Iterator<Item = &Migration> {
         self.stages.iter().filter_map(|stage| match &stage.work {
             Work::Job(job) => Some(&**job),
-            Work::Services(..) => None,
+            _ => None,
         })
     }
 }

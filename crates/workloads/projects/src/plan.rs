@@ -7,7 +7,7 @@ use proffer_deployments::{Actual, Desired};
 use proffer_jobs::{Entry, Jobs, TaskName, Tasks};
 use proffer_marathon::{Edit, PathId};
 
-use crate::{Fact, Migration, Projects, Revision, Stage, Work, handover, release, secrets};
+use crate::{Fact, Migration, Projects, Revision, Stage, Work, handover, release, secrets, sets};
 
 pub(crate) const RESTORED: &str = "the masters were restored from a backup";
 
@@ -46,6 +46,8 @@ pub enum Action {
     /// Define the stage's job, and record [`Fact::Defined`].
     DefineJob,
     StartJob(String),
+    /// Store the stage's jobs, and record [`Fact::Complete`].
+    StoreJobs,
     /// Define this job of the release that is restored, without running it, and record [`Fact::JobRestored`].
     RestoreJob(usize),
     /// Call [`Projects::keep_release`].
@@ -103,12 +105,15 @@ pub fn plan(group: &PathId, observed: &Observed<'_>) -> Option<Step> {
             .or_else(|| release::plan(group, revision, *observed))
             .or_else(|| secrets::plan(group, revision, observed.desired)),
         Some(_) if revision.generation != observed.generation => Some(fail(RESTORED.into())),
+        Some(_) if let Some(set) = &revision.awaited_set => {
+            sets::await_turn(group, observed.projects.get(set).map(Arc::as_ref), observed)
+        }
         Some(stage) => advance(revision, stage, observed),
     };
     Some(Step { action: action?, group: group.clone(), revision: Arc::clone(revision) })
 }
 
-fn fail(why: String) -> Action {
+pub(crate) fn fail(why: String) -> Action {
     Action::Record(Fact::Failed(why))
 }
 
@@ -133,13 +138,36 @@ fn advance(revision: &Revision, stage: &Stage, observed: &Observed<'_>) -> Optio
     }
     let remove = Vec::from_iter(stage.remove.iter().filter(|id| tree.get(id).is_some()).cloned());
     match &stage.work {
-        Work::Services(..) => Some(Action::Deploy { remove }),
-        Work::Job(_) if !remove.is_empty() => Some(Action::Remove(remove)),
+        Work::Services(specs, _) => {
+            // A standby of release 0.5 accepts writes without ending a set.
+            let is_newer = |id: &&PathId| {
+                revision
+                    .set
+                    .as_ref()
+                    .zip(tree.get(id))
+                    .is_some_and(|(set, it)| it.last_config_change_at > set.basis)
+            };
+            let changed = specs.iter().map(|it| it.id()).find(is_newer);
+            Some(changed.map_or(Action::Deploy { remove }, |id| fail(format!("{id} was changed meanwhile"))))
+        }
+        _ if !remove.is_empty() => Some(Action::Remove(remove)),
         Work::Job(job) => run(revision, job, observed),
+        Work::Project(group) => revision.set.as_ref()?.await_project(group, observed),
+        Work::Definitions(_) => Some(Action::StoreJobs),
     }
 }
 
-fn await_services(revision: &Revision, Observed { desired, actual, .. }: &Observed<'_>) -> Option<Action> {
+fn await_services(
+    revision: &Revision,
+    observed @ Observed { desired, actual, .. }: &Observed<'_>,
+) -> Option<Action> {
+    if revision
+        .set
+        .as_ref()
+        .is_some_and(|it| !it.waits || sets::awaits_promotion(revision.deployed.keys(), observed))
+    {
+        return Some(Action::Record(Fact::Complete));
+    }
     let mut is_complete = true;
     for (id, &(config, has_instances)) in &revision.deployed {
         let found = desired.tree().get(id);

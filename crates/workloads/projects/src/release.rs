@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use proffer_jobs::{Job, Schedule};
 use proffer_marathon::project::Prune;
-use proffer_marathon::{Edit, PathId, Service, Spec, Tree, Version};
+use proffer_marathon::{Edit, ParsedLabels, PathId, Service, Spec, Tree, Version, labels};
 use serde::{Deserialize, Serialize};
 
+use crate::bridges::is_bridge;
 use crate::{Action, Fact, Observed, Revision, Supplied};
 
 /// Without a health check, only an early exit shows that an instance does not work.
@@ -29,6 +30,8 @@ pub struct Release {
     pub spared: BTreeSet<PathId>,
     /// The service ports that its manifest named. The others were assigned.
     pub(crate) chosen_ports: BTreeSet<u16>,
+    /// The volumes in which later revisions have replaced its read-only files.
+    pub(crate) overwritten: BTreeSet<String>,
 }
 
 /// What a revision has deployed.
@@ -108,7 +111,7 @@ impl Release {
     pub fn restore(&self, specs: &[Spec], tree: &Tree, edit: &mut Edit) {
         for spec in specs.iter().cloned() {
             let Some(service) = self.services.iter().find(|it| it.id() == spec.id()) else { continue };
-            if spec.settings().segments != service.spec.settings().segments {
+            if is_bridge(&spec, &service.spec) {
                 edit.put(spec);
                 for (container, digest) in
                     service.spec.tags().filter_map(|it| Some((it.container, service.digest(it.container)?)))
@@ -146,10 +149,11 @@ pub(crate) fn plan(group: &PathId, revision: &Revision, observed: Observed<'_>) 
         return abandon(crate::plan::RESTORED.into());
     }
     if let Some(watch) = &revision.watch {
-        match works(watch, observed) {
+        let projects_work = || revision.set.as_ref().map_or(Ok(true), |it| it.projects_work(&observed));
+        match works(watch, observed).and_then(|own| Ok(projects_work()? && own)) {
             Err(why) => return abandon(why),
             // A later revision must find it kept, so this waits for nothing else.
-            Ok(true) if !revision.has_worked => return Some(Action::KeepRelease),
+            Ok(true) if !revision.has_worked && revision.set.is_none() => return Some(Action::KeepRelease),
             Ok(true) if !is_pruning => return Some(Action::Record(Fact::Concluded)),
             Ok(true) if has_settled(watch, observed) => {}
             _ if revision.prune == Prune::AtOnce => {}
@@ -170,17 +174,26 @@ fn has_settled(watch: &Watch, Observed { desired, actual, now, .. }: Observed<'_
 
 fn prune(group: &PathId, revision: &Revision, observed: Observed<'_>) -> Option<Action> {
     let wanted = &revision.status.to_prune;
-    let services = observed.services_of(group).map(|it| it.id()).filter(|id| wanted.contains(id.as_str()));
-    let services = Vec::from_iter(services.cloned());
+    // A daemon of release 0.5 may have given it to another owner.
+    let is_own = |labels: &ParsedLabels| match &revision.set {
+        Some(set) => labels.get(labels::SET) == set.name.as_ref(),
+        None => labels.settings().project.as_deref() == Some(&group.as_str()[1..]),
+    };
+    let services = wanted.iter().filter_map(|id| observed.desired.tree().services().get(id.as_str()));
+    let services = Vec::from_iter(services.filter(|it| is_own(it.spec.labels())).map(|it| it.id().clone()));
     if !services.is_empty() {
         return Some(Action::Prune(services));
     }
-    let id = wanted.first()?;
-    let Some((job, _)) = observed.jobs_of(group).find(|(job, _)| job.id() == id) else {
-        return Some(Action::Record(Fact::Pruned(id.clone())));
-    };
-    if job.active.iter().all(|run| run.scheduled_ms.is_some()) {
-        return Some(Action::PruneJob(id.clone()));
+    let find = |id: &String| observed.jobs.get(id).filter(|it| is_own(&it.record.definition.job.labels));
+    if let Some(gone) = wanted.iter().find(|id| find(id).is_none()) {
+        return Some(Action::Record(Fact::Pruned(gone.clone())));
+    }
+    let jobs = || wanted.iter().filter_map(find);
+    let parents = BTreeSet::from_iter(jobs().flat_map(|it| it.record.definition.job.parents()));
+    let job = jobs().find(|it| !parents.contains(it.id())).or_else(|| jobs().next())?;
+    let (id, is_migration) = (job.id(), job.record.definition.job.labels.settings().project.is_some());
+    if !is_migration || job.active.iter().all(|run| run.scheduled_ms.is_some()) {
+        return Some(Action::PruneJob(id.into()));
     }
     let notice = format!("{id} is pruned once its run has ended; `proffer job stop {id}` stops it");
     (!revision.status.warnings.contains(&notice)).then_some(Action::Record(Fact::Notice(notice)))

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::handover::Suspension;
 use crate::release::Watch;
-use crate::{Manifest, Release, Secrets, Stage, Work};
+use crate::{Manifest, Release, Secrets, Set, Stage, Work};
 
 /// Release 0.5 reads and writes this record too, until an upgrade is finished.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,6 +43,10 @@ pub struct Revision {
     /// Until it is known whether the revision works, and it has pruned.
     pub(crate) watch: Option<Watch>,
     pub(crate) has_worked: bool,
+    /// `None` for a project. Release 0.5 does not read the records of sets.
+    pub set: Option<Arc<Set>>,
+    /// The set that this project belongs to, until its turn has come.
+    pub(crate) awaited_set: Option<PathId>,
 }
 
 /// An account, root or an anonymous caller.
@@ -69,6 +73,7 @@ pub struct Submission {
     /// The ids of the services and jobs to prune.
     pub orphans: BTreeSet<String>,
     pub restores: Option<Arc<Release>>,
+    pub set: Option<Set>,
 }
 
 /// A fact about a revision's progress.
@@ -85,6 +90,8 @@ pub enum Fact {
     },
     /// The reason for a wait.
     Notice(String),
+    /// Its set has reached it.
+    Opened,
     Complete,
     Failed(String),
     /// These suspended services need not be resumed.
@@ -102,12 +109,21 @@ pub enum Fact {
     Concluded,
 }
 
+pub(crate) fn parse(
+    group: &PathId,
+    request: &RolloutRequest,
+    set: Option<&Set>,
+) -> Result<Manifest, Invalid> {
+    set.map_or_else(|| Manifest::parse(group, request), |set| Manifest::of_set(set, request))
+}
+
 impl Revision {
     /// # Errors
     /// The request is no valid [`Manifest`].
     pub fn new(group: &PathId, submission: Submission) -> Result<Self, Invalid> {
         let Submission { request, secrets, prune, restores, .. } = submission;
-        let manifest = Manifest::parse(group, &request)?;
+        let set = submission.set.map(Arc::new);
+        let manifest = parse(group, &request, set.as_deref())?;
         let migrations = manifest.migrations().map(|it| &it.definition.job);
         let jobs = migrations.chain(restores.iter().flat_map(|it| &it.jobs).map(|(job, _)| job));
         let named = || manifest.apps().flat_map(|(_, it)| it.ports()).map(|it| it.service_port).collect();
@@ -119,7 +135,7 @@ impl Revision {
         Ok(Self {
             status: Rollout {
                 author: submission.shown_author,
-                steps: request.steps.len(),
+                steps: manifest.stages.len(),
                 to_prune: submission.orphans,
                 ..Rollout::default()
             },
@@ -133,8 +149,29 @@ impl Revision {
             secrets,
             prune,
             restores,
+            set,
             ..Self::default()
         })
+    }
+
+    /// For messages.
+    pub fn title(&self, group: &PathId) -> String {
+        match self.set.as_ref().map(|it| &it.name) {
+            None => format!("the project {group}"),
+            Some(Some(name)) => format!("the set {name}"),
+            Some(None) => "an earlier `proffer apply`".into(),
+        }
+    }
+
+    /// Whether an account that sees those roles may read its status.
+    pub fn is_visible(&self, group: &PathId, sees: impl Fn(&str) -> bool) -> bool {
+        self.set.as_ref().map_or_else(|| sees(group.top().name()), |set| set.roles.iter().all(|it| sees(it)))
+    }
+
+    /// Whether it has yet to define or run this job.
+    pub(crate) fn defines_job(&self, id: &str) -> bool {
+        let restored = self.restores.iter().flat_map(|it| &it.jobs).map(|(job, _)| &job.id);
+        self.manifest.jobs().chain(restored).any(|it| it == id)
     }
 
     /// The first incomplete stage, unless the revision has ended.
@@ -163,6 +200,7 @@ impl Revision {
             }
             Fact::Started { job, run } => _ = self.status.runs.insert(self.status.done, (job, run)),
             Fact::Notice(text) => self.status.warnings.push(text),
+            Fact::Opened => self.awaited_set = None,
             Fact::Complete => (self.status.done, self.last_run) = (self.status.done + 1, None),
             Fact::Failed(why) => {
                 (self.status.error, self.watch) = (Some(why), None);
@@ -191,6 +229,9 @@ impl Revision {
         if !self.status.is_active() {
             (self.request, self.manifest, self.deployed, self.restores) = Default::default();
             self.secrets.unpublished.clear();
+            if let Some(set) = self.set.as_mut().map(Arc::make_mut) {
+                (set.services, set.jobs) = Default::default();
+            }
         }
     }
 

@@ -109,3 +109,76 @@ async fn waiting_reports_an_unchanged_service_that_is_down() {
     );
     desk.says("proffer service add both.yaml --wait", 1, "/eng/db").await;
 }
+
+/// A project whose migration waits for the file `/state/go`, a service and a job.
+fn write_set(desk: &Desk, version: &str, service: &str) {
+    let text = format!(
+        "x-base: &base {{image: '{}', network_mode: host, stop_grace_period: 0s, volumes: ['state:/state']}}
+volumes: {{state: {{x-proffer: {{size: 8m}}}}}}
+services:
+  gate: *base
+  migrate: {{<<: *base, depends_on: [gate], command: [sh, -c, 'until rm /state/go; do sleep 0.1; done']}}
+  app: {{<<: *base, environment: {{V: '{version}'}}, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}",
+        desk.image()
+    );
+    desk.write("d/blog/compose.yaml", &text);
+    let variables = format!("env: {{V: '{version}'}}");
+    desk.write("d/rest.yaml", &(app(service, &variables) + &job(&format!("eng/report{version}"), "")));
+}
+
+#[tokio::test]
+async fn the_cluster_completes_a_set_unless_a_user_writes_to_it() {
+    let Some(desk) = Desk::start("the_cluster_completes_a_set_unless_a_user_writes_to_it", &[]).await else {
+        return;
+    };
+    desk.push("exec sleep 3600");
+    let interrupted = "proffer apply d --team eng --set shop --prune --timeout 1ms";
+    let (migrates, open) = (
+        "proffer job runs eng.blog.migrate -o json | grep -c '\"running\": *1'",
+        "proffer exec eng/blog/gate -- touch /state/go",
+    );
+    for (version, service, all) in [
+        ("1", "eng/old", "/eng/blog/app /eng/blog/gate /eng/old eng.blog.migrate eng.report1\n"),
+        ("2", "eng/web", "/eng/blog/app /eng/blog/gate /eng/web eng.blog.migrate eng.report2\n"),
+    ] {
+        write_set(&desk, version, service);
+        desk.says(interrupted, 124, "the cluster applies the rest").await;
+        desk.until(migrates, "1").await;
+        assert!(!desk.ok(LIST).await.contains(service));
+        desk.ok(open).await;
+        desk.until(LIST, all).await;
+    }
+
+    write_set(&desk, "3", "eng/web");
+    let interfere = async {
+        desk.until(migrates, "1").await;
+        desk.says(
+            "proffer service update eng/web -e V=mine --wait",
+            0,
+            "unfinished deployment of the set shop",
+        )
+        .await;
+        desk.ok(open).await;
+    };
+    tokio::join!(desk.says(APPLY, 1, "has changed /eng/web meanwhile"), interfere);
+    assert_eq!(
+        desk.ok("proffer exec eng/web -- printenv V; proffer -q job list").await,
+        "mine\neng.blog.migrate\neng.report2\n"
+    );
+}
+
+#[tokio::test]
+async fn a_project_takes_the_port_of_a_service_that_has_left_its_set() {
+    let test = "a_project_takes_the_port_of_a_service_that_has_left_its_set";
+    let Some(desk) = Desk::start(test, &[]).await else { return };
+    desk.push("exec sleep 3600");
+    let port = crate::dev::free_ports();
+    desk.write("d/old.yaml", &(app("eng/web", &format!("ports: [{port}]")) + &app("eng/other", "")));
+    desk.ok(&format!("{APPLY}; rm d/old.yaml")).await;
+    let service = format!("{{image: '{}', ports: ['{port}:80'], stop_grace_period: 0s}}", desk.image());
+    desk.write("d/blog/compose.yaml", &format!("services: {{app: {service}}}"));
+    desk.says("proffer apply d --team eng --set shop", 2, "is used by /eng/web").await;
+    assert_eq!(desk.ok("proffer -q network list").await, "");
+    desk.says(APPLY, 0, "/eng/other is pruned").await;
+    desk.until(LIST, "/eng/blog/app\n").await;
+}

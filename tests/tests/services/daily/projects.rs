@@ -177,3 +177,94 @@ async fn a_change_of_networks_and_its_rollback_pass_through_both() {
     assert!(images[0] == images[1] && images[1] != images[2] && images[1] == images[3], "{versions}");
     desk.says("proffer service show eng/shop/db --definition", 0, r#""PROFFER_SEGMENTS": "a""#).await;
 }
+
+#[tokio::test]
+async fn a_renamed_service_keeps_its_port_until_its_successor_works() {
+    let test = "a_renamed_service_keeps_its_port_until_its_successor_works";
+    let Some(desk) = Desk::start(test, &[]).await else { return };
+    desk.push("echo $NAME >/srv/index.html; [ $NAME != broken ] && exec httpd -f -p 8080 -h /srv");
+    let (port, add) = (crate::dev::free_ports(), format!("{ADD} --prune"));
+    let rename = |name: &str, text: &str| {
+        let check = json!({"test": "wget -qO- 127.0.0.1:8080", "interval": "1s"});
+        let ports = [format!("{port}:8080")];
+        let service = json!({"image": desk.image(), "ports": ports, "environment": {"NAME": text}, "healthcheck": check, "stop_grace_period": "0s"});
+        desk.write("compose.yaml", &json!({"services": {name: service}}).to_string());
+    };
+    let visit = format!("curl -sf 127.0.0.1:{port}");
+    rename("web", "first");
+    desk.ok(&add).await;
+    desk.until(&visit, "first").await;
+    rename("site", "broken");
+    desk.says(&add, 1, "keeps failing").await;
+    assert_eq!(desk.ok(&visit).await, "first\n");
+    rename("site", "second");
+    let visits =
+        format!("({add}; touch done) & until [ -e done ]; do {visit}; sleep 0.05; done >seen; wait $!");
+    desk.ok(&visits).await;
+    desk.until("proffer -q service list | xargs echo all:", "all: /eng/shop/site\n").await;
+    assert_eq!(desk.ok(&format!("{visit} >>seen; sort -u seen")).await, "first\nsecond\n");
+}
+
+#[tokio::test]
+async fn old_clients_reach_a_renamed_database_after_a_failed_migration() {
+    let test = "old_clients_reach_a_renamed_database_after_a_failed_migration";
+    let Some(desk) = Desk::start(test, &[]).await else { return };
+    desk.push("exec sleep 3600");
+    let release = |db: &str, migration: &str| {
+        let text = format!(
+            "x-base: &base {{image: '{}', stop_grace_period: 0s}}
+volumes: {{data: {{x-proffer: {{size: 8m}}}}}}
+services:
+  {db}: {{<<: *base, volumes: ['data:/srv'], command: [sh, -c, 'echo rows >/srv/index.html; exec httpd -f -p 8080 -h /srv']}}
+  migrate: {{<<: *base, command: '{migration}', depends_on: [{db}]}}
+  web: {{<<: *base, environment: {{DB: {db}}}, depends_on: {{migrate: {{condition: service_completed_successfully}}}}}}",
+            desk.image()
+        );
+        desk.write("compose.yaml", &text);
+    };
+    let query = "proffer service exec eng/shop/web -- sh -c 'echo $DB $(wget -qO- $DB:8080)'";
+    release("db", "true");
+    desk.ok(ADD).await;
+    release("pg", "false");
+    desk.says(ADD, 1, "/eng/shop/pg is replaced twice").await;
+    desk.until(query, "db rows").await;
+    release("pg", "true");
+    desk.ok(ADD).await;
+    desk.until(query, "pg rows").await;
+    desk.ok("! proffer service show eng/shop/pg --definition | grep PROFFER_ALIASES").await;
+}
+
+#[tokio::test]
+async fn uploaded_read_only_files_belong_to_their_revision() {
+    let Some(desk) = Desk::start("uploaded_read_only_files_belong_to_their_revision", &[]).await else {
+        return;
+    };
+    desk.push("exec sleep 3600");
+    let release = |version: &str, script: &str| {
+        desk.release("1", script, "");
+        desk.write("motto", &format!("{version}\n{}", "x".repeat(100_000)));
+    };
+    let motto = "proffer service exec eng/shop/web -- head -1 /etc/motto";
+    for version in ["a", "b"] {
+        release(version, "true");
+        desk.ok(ADD).await;
+    }
+    release("c", "false");
+    desk.says(ADD, 1, "eng.shop.migrate").await;
+    assert_eq!(desk.ok(motto).await, "b\n");
+    let oldest = desk
+        .ok("proffer service versions eng/shop -o json | grep '\"version\"' | tail -1 | cut -d'\"' -f4")
+        .await;
+    let roll_back = format!("proffer service rollback eng/shop {} --wait", oldest.trim());
+    desk.ok(&roll_back).await;
+    assert_eq!(desk.ok(motto).await, "a\n");
+
+    for version in ["d", "e", "f"] {
+        release(version, "true");
+        assert!(!desk.ok(ADD).await.contains("is kept"));
+    }
+    assert_eq!(desk.ok("proffer -q volume list | grep -c __copy").await, "3\n");
+    desk.says(&roll_back, 6, "replaced its read-only files").await;
+    desk.ok("proffer service rollback eng/shop --wait").await;
+    assert_eq!(desk.ok(motto).await, "e\n");
+}

@@ -10,15 +10,16 @@ use proffer_client::delegation::Order;
 use proffer_client::networks::admits;
 use proffer_client::orders::{CreateVolumeRequest, DestroyVolumeRequest, GrowVolumeRequest};
 use proffer_compose::{Site, Step};
-use proffer_marathon::preview::digest;
+use proffer_marathon::preview::{Preview, digest};
 use proffer_marathon::project::{
-    DeployPlan, DeployRequest, Identity, Prune, Rollout, RolloutRequest, StorageRequest,
+    DeployPlan, DeployRequest, FileCopy, Identity, Prune, Rollout, RolloutRequest, StorageRequest,
 };
 use proffer_marathon::{Document, PathId, Version};
-use proffer_projects::{Manifest, Orphans, Release, Revision, Secrets, Submission, Work, bridge_segments};
+use proffer_projects::{Manifest, Orphans, Release, Revision, Secrets, Submission, Work, bridge};
 use proffer_types::access::Permission;
 use proffer_wire::admin::v1::CreateNetworkRequest;
 use serde_json::json;
+use tokio::sync::OwnedRwLockWriteGuard;
 
 use super::{ProjectCall, delegation, rollback, rollouts, secrets, steps, storage};
 use crate::api::call::Call;
@@ -28,14 +29,18 @@ use crate::api::{dry_run, services};
 /// How long the response waits for the first step, so that its reader finds the services.
 const FIRST_STEP: Duration = Duration::from_secs(3);
 
-struct Admission<'a> {
-    project: ProjectCall<'a>,
-    request: DeployRequest,
+pub(super) struct Admission<'a> {
+    pub(super) project: ProjectCall<'a>,
+    pub(super) request: DeployRequest,
     restores: Option<Arc<Release>>,
     rollout: RolloutRequest,
-    manifest: Manifest,
+    pub(super) manifest: Arc<Manifest>,
+    /// The services that are removed before it starts, by itself or by its set.
+    pub(super) removed: Vec<PathId>,
+    /// Whether it prunes a service.
+    prunes: bool,
     secrets: Secrets,
-    plan: DeployPlan,
+    pub(super) plan: DeployPlan,
     /// The agent of each new volume, by its full name.
     agents: BTreeMap<String, u64>,
 }
@@ -48,10 +53,10 @@ pub(super) async fn deploy(
     since: u64,
 ) -> Result<DeployPlan, Fault> {
     let ProjectCall { call, group, .. } = project;
-    let lock = call.services.locks.hold(group).await;
-    let has_secrets = !request.secrets.is_empty() || !call.view.projects.secret_copies(group).is_empty();
+    let lock = lock(project).await;
+    let has_copies = may_leave_copies(project, &request);
     let result = Box::pin(admit(project, request, restores, since)).await;
-    if has_secrets && !call.is_dry_run() {
+    if has_copies {
         secrets::sweep(project).await;
     }
     drop(lock);
@@ -69,45 +74,46 @@ pub(super) async fn deploy(
     Ok(plan)
 }
 
+/// A dry run stores nothing, so it need not wait.
+pub(super) async fn lock(
+    ProjectCall { call, group, .. }: ProjectCall<'_>,
+) -> Option<OwnedRwLockWriteGuard<()>> {
+    if call.is_dry_run() { None } else { Some(call.services.locks.hold(group).await) }
+}
+
+/// Whether unused copies of secrets must be looked for after the request.
+pub(super) fn may_leave_copies(
+    ProjectCall { call, group, .. }: ProjectCall<'_>,
+    request: &DeployRequest,
+) -> bool {
+    !call.is_dry_run() && !(request.secrets.is_empty() && call.view.projects.secret_copies(group).is_empty())
+}
+
+/// Refuses a change that needs `force`.
+pub(super) fn require_unlocked(preview: &Preview) -> Result<(), Fault> {
+    let Some(id) = preview.replaces.first().filter(|_| preview.needs_force) else { return Ok(()) };
+    let (message, advice) = (
+        "a deployment is still changing these services",
+        "`proffer deployment list` shows it; --force replaces it",
+    );
+    Err(Fault(reply(409, &json!({"message": message, "advice": advice, "deployments": [{"id": id}]}))))
+}
+
 async fn admit(
     project: ProjectCall<'_>,
-    mut request: DeployRequest,
+    request: DeployRequest,
     restores: Option<Arc<Release>>,
     since: u64,
 ) -> Result<DeployPlan, Fault> {
     let call = project.call;
-    if !matches!(request.steps.last(), Some(Step::Deploy(apps)) if !apps.is_empty()) {
-        return Err(Fault::rule("/steps", "the last step must deploy a service"));
-    }
-    for step in &mut request.steps {
-        let Step::Deploy(apps) = step else { continue };
-        for app in apps.iter_mut().filter_map(|it| it.as_object_mut()) {
-            app.entry("role").or_insert_with(|| project.role.as_str().into());
-        }
-    }
-    let rollout = RolloutRequest {
-        steps: request.steps.clone(),
-        only_started: request.only_started.clone(),
-        optional: request.optional.clone(),
-        pull: call.flag("pull", false)?,
-        ..RolloutRequest::default()
-    };
-    let manifest = Manifest::parse(project.group, &rollout)?;
-    let (secrets, plan, agents) = Default::default();
-    let mut admission = Admission { project, request, restores, rollout, manifest, secrets, plan, agents };
+    let mut admission = Admission::new(project, request, restores)?;
+    admission.find_orphans(|_| true, "run `proffer service add --prune`")?;
     let rehearsal = Box::pin(admission.check()).await?;
     if call.is_dry_run() || call.parameter("expect").is_some_and(|it| it != admission.plan.fingerprint) {
         return Ok(admission.plan);
     }
     let DeployPlan { preview, secrets, .. } = &admission.plan;
-    if let Some(id) = preview.replaces.first().filter(|_| preview.needs_force) {
-        let message = "a deployment is still changing the project's services";
-        let advice = "wait for it, or force this one";
-        return Err(Fault(reply(
-            409,
-            &json!({"message": message, "advice": advice, "deployments": [{"id": id}]}),
-        )));
-    }
+    require_unlocked(preview)?;
     if admission.restores.is_some() && !secrets.is_empty() && !call.flag("secrets", false)? {
         let cause = format!("the rollback would restore the secrets {}", secrets.join(", "));
         return Err(Fault::conflict(cause, "confirm that with ?secrets=true"));
@@ -116,7 +122,9 @@ async fn admit(
     let result = async {
         Box::pin(admission.prepare(&mut created)).await?;
         if !admission.request.has_uploads {
-            admission.plan.rollout = Some(Box::pin(admission.accept(&rehearsal, since)).await?);
+            let (revision, expected) =
+                (admission.revision().await?, call.parameter("expect").map(|_| rehearsal.view));
+            admission.plan.rollout = Some(rollouts::accept(project, revision, since, expected).await?);
         }
         Ok::<_, Fault>(())
     };
@@ -130,27 +138,53 @@ async fn admit(
     }
 }
 
-impl Admission<'_> {
+impl<'a> Admission<'a> {
+    pub(super) fn new(
+        project: ProjectCall<'a>,
+        mut request: DeployRequest,
+        restores: Option<Arc<Release>>,
+    ) -> Result<Self, Fault> {
+        if !matches!(request.steps.last(), Some(Step::Deploy(apps)) if !apps.is_empty()) {
+            return Err(Fault::rule("/steps", "the last step must deploy a service"));
+        }
+        rollouts::require_free(&project.call.view, project.group)?;
+        for step in &mut request.steps {
+            let Step::Deploy(apps) = step else { continue };
+            for app in apps.iter_mut().filter_map(|it| it.as_object_mut()) {
+                app.entry("role").or_insert_with(|| project.role.as_str().into());
+            }
+        }
+        let rollout = RolloutRequest {
+            steps: request.steps.clone(),
+            only_started: request.only_started.clone(),
+            optional: request.optional.clone(),
+            pull: project.call.flag("pull", false)?,
+            ..RolloutRequest::default()
+        };
+        let manifest = Arc::new(Manifest::parse(project.group, &rollout)?);
+        let (removed, prunes, secrets, plan, agents) = Default::default();
+        Ok(Self { project, request, restores, rollout, manifest, removed, prunes, secrets, plan, agents })
+    }
+
     /// Fills in the plan. Returns the dry run, which has the state that was checked.
-    async fn check(&mut self) -> Result<Call, Fault> {
+    pub(super) async fn check(&mut self) -> Result<Call, Fault> {
         let ProjectCall { call, group, role } = self.project;
-        let orphans = self.find_orphans()?;
         self.check_network().await?;
         Box::pin(self.check_secrets()).await?;
-        let mut rehearsal = call.rehearsal(self.planned(&orphans)?);
+        let mut rehearsal = call.rehearsal(self.planned()?);
         // Certificates are found in the body.
         rehearsal.incoming.request.body = json!(self.request.steps).to_string().into();
         let copies =
             self.secrets.supplied.iter().map(|(name, it)| (self.project.name(name), it.copy.clone()));
         rehearsal.secret_copies.extend(copies);
-        let removed = Vec::from_iter(orphans.replaced.keys().cloned());
+        let removed = self.removed.clone();
         let services = self.manifest.apps().map(|(_, it)| it.clone()).collect();
         let outcome = match &self.restores {
             Some(release) => Box::pin(rollback::restore(&rehearsal, release, services, removed)).await?,
             None => {
                 let warnings = self.manifest.stages.iter().flat_map(|it| match &it.work {
                     Work::Services(_, warnings) => warnings.clone(),
-                    Work::Job(_) => Vec::new(),
+                    _ => Vec::new(),
                 });
                 let document = Document { services, groups: Vec::new() };
                 Box::pin(services::put(&rehearsal, document, warnings.collect(), removed)).await?
@@ -161,12 +195,10 @@ impl Admission<'_> {
         self.place_jobs(&rehearsal)?;
         Box::pin(self.check_storage(ProjectCall { call: &rehearsal, group, role })).await?;
         let bridged = steps::observe(&call.services, &rehearsal.view, |observed| {
-            bridge_segments(&mut self.rollout, &self.manifest, observed)
+            bridge(&mut self.rollout, &self.manifest, observed)
         });
         self.plan.warnings.extend(bridged.iter().map(|id| {
-            format!(
-                "{id} is replaced twice, so that it stays in its former networks while old instances need it"
-            )
+            format!("{id} is replaced twice, so that it keeps its former networks and names while old instances need them")
         }));
         let plan = &mut self.plan;
         (plan.group, plan.restores) = (group.clone(), self.restores.as_ref().map(|it| Version(it.id)));
@@ -177,46 +209,65 @@ impl Admission<'_> {
         Ok(rehearsal)
     }
 
-    /// The parameters of the dry run, with what is created before the first step.
-    fn planned(&self, orphans: &Orphans) -> Result<Vec<(&'static str, String)>, Fault> {
-        let Self { project, request, .. } = self;
-        let prunes = request.prune != Prune::Never && !orphans.services.is_empty();
+    /// The parameters of the dry run.
+    fn planned(&self) -> Result<Vec<(&'static str, String)>, Fault> {
+        let call = self.project.call;
         let flags = [
             ("planned", true),
-            ("force", project.call.flag("force", false)?),
+            ("force", call.flag("force", false)?),
             ("pull", self.rollout.pull),
-            ("strict", !project.call.is_dry_run()),
-            ("prunes", prunes),
+            ("strict", !call.is_dry_run()),
+            ("prunes", self.prunes),
         ];
-        let mut query = Vec::from_iter(flags.map(|(name, value)| (name, value.to_string())));
-        query.extend(self.plan.network.clone().map(|name| ("network", name)));
-        query.extend(request.secrets.keys().map(|name| ("secret", project.name(name))));
-        query.extend(request.volumes.keys().map(|name| ("volume", project.name(name))));
-        query.extend(orphans.replaced.keys().map(|id| ("remove", id.to_string())));
-        Ok(query)
+        let flags = flags.map(|(name, value)| (name, value.to_string()));
+        let removed = self.removed.iter().map(|id| ("remove", id.to_string()));
+        Ok(flags.into_iter().chain(self.creations()).chain(removed).collect())
     }
 
-    fn find_orphans(&mut self) -> Result<Orphans, Fault> {
+    /// The parameters that tell a dry run what exists before the first step.
+    pub(super) fn creations(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let Self { project, request, .. } = self;
+        let network = request.has_network.then(|| ("network", project.group.name().to_owned()));
+        let secrets = request.secrets.keys().map(|name| ("secret", project.name(name)));
+        secrets.chain(request.volumes.keys().map(|name| ("volume", project.name(name)))).chain(network)
+    }
+
+    /// Decides what it prunes, of those that `may_prune` allows. `advice` says how to prune the others.
+    pub(super) fn find_orphans(
+        &mut self,
+        may_prune: impl Fn(&str) -> bool,
+        advice: &str,
+    ) -> Result<(), Fault> {
         let ProjectCall { call, group, .. } = self.project;
         let spared = self.restores.as_ref().map_or(&self.request.inactive, |it| &it.spared);
-        let orphans = steps::observe(&call.services, &call.services.view(), |observed| {
-            self.manifest.orphans(group, spared, observed, |role| call.access.sees(role))
-        });
+        let Orphans { services, jobs, replaced } =
+            steps::observe(&call.services, &call.services.view(), |observed| {
+                self.manifest.orphans(group, spared, observed, |role| call.access.sees(role))
+            });
+        let is_pruning = self.request.prune != Prune::Never;
         // It looks like a rename, and both services would run on one directory or port.
         if let Some((old, (_, conflict))) =
-            orphans.replaced.first_key_value().filter(|_| self.request.prune == Prune::Never)
+            replaced.iter().find(|(id, _)| !is_pruning || !may_prune(id.as_str()))
         {
             return Err(Fault::conflict(
                 format!("{conflict}, which is no longer in the project"),
-                format!(
-                    "run `proffer service add --prune` to stop {old} first, or keep it in the file to run both"
-                ),
+                format!("{advice} to replace {old}, or keep it in the file to run both"),
             ));
         }
-        self.rollout.remove.extend(orphans.replaced.iter().map(|(id, (stage, _))| (id.clone(), *stage)));
-        self.plan.replaced.extend(orphans.replaced.keys().map(PathId::to_string));
-        self.plan.orphans.extend(orphans.services.iter().map(PathId::to_string).chain(orphans.jobs.clone()));
-        Ok(orphans)
+        for id in services.iter().map(PathId::to_string).chain(jobs) {
+            if is_pruning && !may_prune(&id) {
+                self.plan.warnings.push(format!(
+                    "{id} is no longer in the project, and stays because it is not in the set"
+                ));
+            } else {
+                self.prunes |= is_pruning && id.starts_with('/');
+                self.plan.orphans.push(id);
+            }
+        }
+        self.rollout.remove.extend(replaced.iter().map(|(id, (stage, _))| (id.clone(), *stage)));
+        self.plan.replaced.extend(replaced.keys().map(PathId::to_string));
+        self.removed.extend(replaced.into_keys());
+        Ok(())
     }
 
     async fn check_network(&mut self) -> Result<(), Fault> {
@@ -337,7 +388,7 @@ impl Admission<'_> {
     }
 
     /// Creates what the first step needs. Growing comes last, because it cannot be undone.
-    async fn prepare(&self, created: &mut Created) -> Result<(), Fault> {
+    pub(super) async fn prepare(&self, created: &mut Created) -> Result<(), Fault> {
         let Self { project, plan, request, .. } = self;
         let (services, author) = (&project.call.services, project.call.access.principal());
         let order = async |order| delegation::order(services, Some(&author), order).await.map(drop);
@@ -370,6 +421,10 @@ impl Admission<'_> {
         if self.restores.is_none() {
             let secrets = request.secrets.keys().cloned().collect();
             project.store_identity(Identity { name: request.name.clone(), secrets }).await?;
+            if request.volumes.keys().any(|name| FileCopy::stem(name).is_some()) {
+                let (group, manifest) = (project.group.clone(), Arc::clone(&self.manifest));
+                services.change_projects(move |all, _, _| all.overwrite_copies(&group, &manifest)).await?;
+            }
         }
         if !request.adopt.is_empty() {
             Box::pin(storage::adopt(*project, request.adopt.clone())).await?;
@@ -377,7 +432,7 @@ impl Admission<'_> {
         Ok(())
     }
 
-    async fn accept(&mut self, checked: &Call, since: u64) -> Result<Rollout, Fault> {
+    pub(super) async fn revision(&mut self) -> Result<Revision, Fault> {
         let (project, plan) = (self.project, &self.plan);
         secrets::keep_former(project, &mut self.secrets).await?;
         let orphans = plan
@@ -392,21 +447,20 @@ impl Admission<'_> {
             restores: self.restores.clone(),
             ..rollouts::submission(project.call, std::mem::take(&mut self.rollout))?
         };
-        let expected = project.call.parameter("expect").map(|_| Arc::clone(&checked.view));
-        rollouts::accept(project, Revision::new(project.group, submission)?, since, expected).await
+        Ok(Revision::new(project.group, submission)?)
     }
 }
 
 /// What a request has created, by full name.
 #[derive(Default)]
-struct Created {
+pub(super) struct Created {
     network: Option<String>,
     volumes: Vec<String>,
 }
 
 impl Created {
     /// The lock has kept the project from using them. A volume with a name of its own may be another project's too, and stays.
-    async fn undo(self, project: ProjectCall<'_>) {
+    pub(super) async fn undo(self, project: ProjectCall<'_>) {
         let (admin, prefix) =
             (&project.call.services.jobs.admin, project.name(&format!("{}__", project.group.safe())));
         for name in self.volumes.into_iter().filter(|it| it.starts_with(&prefix)) {

@@ -12,10 +12,12 @@ pub(super) mod removal;
 pub(super) mod rollback;
 mod rollouts;
 mod secrets;
+pub(super) mod sets;
 pub(crate) mod steps;
 mod storage;
 
 use proffer_client::volumes::Volume;
+use proffer_cluster::VolumeState;
 use proffer_deployments::Actual;
 use proffer_deployments::project::Project;
 use proffer_marathon::project::{Identity, Overview, PortStatus, Survey};
@@ -51,11 +53,16 @@ impl<'a> ProjectCall<'a> {
     async fn survey(self) -> Result<Survey, Fault> {
         let Self { call, group, .. } = self;
         let rollout = call.view.projects.get(group).map(|it| it.status.clone()).unwrap_or_default();
+        let actual = observe(call).await?.0;
+        let volumes = actual.cluster().volumes.values().filter(|it| it.state != VolumeState::Destroying);
+        let prefix = self.name("");
+        let volumes = volumes.filter_map(|it| Some((it.name.strip_prefix(&prefix)?, it.agent.0))).collect();
         Ok(Survey {
+            copies: steps::observe(&call.services, &call.view, |it| it.copies(group, volumes)),
             identity: call.services.identities.get(group).await,
             denies_low_ports: !call.access.publishes_low_ports(),
             ended_rollout: rollout.id - u64::from(rollout.is_active()),
-            ..Project { group, desired: &call.view.desired, actual: &observe(call).await?.0 }.survey()
+            ..Project { group, desired: &call.view.desired, actual: &actual }.survey()
         })
     }
 
@@ -83,7 +90,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let (group, verb) = split_verb(path)?;
     let role = role_of(&group).map_err(|_| call.no_route())?;
     if call.method() == "GET" && verb.is_empty() {
-        return overview(call, &group, &role);
+        return overview(call, &group);
     }
     let project = ProjectCall::new(call, &group, &role)?;
     match (call.method(), verb.as_slice()) {
@@ -141,11 +148,11 @@ pub(super) fn spec_of(job: &proffer_jobs::Entry) -> Option<&Spec> {
     Some(&job.record.definition.meaning().ok()?.0)
 }
 
-fn overview(call: &Call, group: &PathId, role: &Role) -> Reply {
+fn overview(call: &Call, group: &PathId) -> Reply {
     let (view, all_jobs) = (&call.view, JobCall::new(call));
     let is_own = |spec: &Spec| project_of(spec).as_ref() == Some(group) && call.access.sees(spec.role());
-    let rollout =
-        view.projects.get(group).filter(|_| call.access.sees(role.as_str())).map(|it| it.status.clone());
+    let revision = view.projects.get(group).filter(|it| it.is_visible(group, |role| call.access.sees(role)));
+    let rollout = revision.map(|it| it.status.clone());
     let (mut all, mut specs) = (Overview { rollout, ..Overview::default() }, Vec::new());
     for (job, spec) in all_jobs.visible().filter_map(|job| Some((job, spec_of(job).filter(|it| is_own(it))?)))
     {

@@ -56,6 +56,16 @@ pub(super) async fn roll_back(project: ProjectCall<'_>) -> Result<DeployPlan, Fa
             )
         })?,
     };
+    let lost = Vec::from_iter(release.lost_copies(group, tree)).join(", ");
+    let lost =
+        (!lost.is_empty()).then(|| format!("later revisions have replaced its read-only files in {lost}"));
+    if let Some(why) = lost.as_ref().filter(|_| !call.flag("force", false).unwrap_or_default()) {
+        let cause = format!("the revision {} cannot be restored: {why}", Version(release.id));
+        return Err(Fault::conflict(
+            cause,
+            "add its files again, or use --force to run it with the newer ones",
+        ));
+    }
     let request = DeployRequest {
         steps: vec![Step::Deploy(release.specs(tree).iter().map(Spec::to_json).collect())],
         has_network: release.services.iter().any(|it| it.spec.network() == Some(group.name())),
@@ -63,13 +73,14 @@ pub(super) async fn roll_back(project: ProjectCall<'_>) -> Result<DeployPlan, Fa
         ..DeployRequest::default()
     };
     let mut plan = Box::pin(admission::deploy(project, request, Some(Arc::clone(release)), u64::MAX)).await?;
+    plan.warnings.extend(lost);
     for own in &release.services {
         let [then, now] = [Some(own), tree.get(own.id())].map(|it| it?.spec.labels().get(labels::CONTENT));
-        let is_uploaded = |(name, _): (String, _)| name.contains("__files") || name.contains("__copy.");
+        let is_uploaded = |(name, _): (String, _)| name.contains("__files");
         if then != now && own.spec.mounts().any(is_uploaded) {
             let id = own.id();
             plan.warnings.push(format!(
-                "the uploaded files of {id} are not rolled back; add the earlier files for that"
+                "the writable files of {id} are not rolled back; add the earlier files for that"
             ));
         }
     }

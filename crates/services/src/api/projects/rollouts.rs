@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use proffer_jobs::Definition;
+use proffer_marathon::PathId;
 use proffer_marathon::project::{Rollout, RolloutRequest};
 use proffer_projects::{Manifest, Revision, Submission, Work};
 
@@ -39,6 +40,7 @@ pub(super) async fn accept(
 ) -> Result<Rollout, Fault> {
     let (services, group) = (project.call.services.clone(), project.group.clone());
     let accepted = project.call.services.change_projects(move |all, view, now| {
+        require_free(view, &group)?;
         let versions = |view: &View| {
             Vec::from_iter(view.desired.tree().services_in(&group).map(|it| (it.id().clone(), it.version)))
         };
@@ -55,6 +57,17 @@ pub(super) async fn accept(
     let status = accepted.await??;
     project.call.services.submitted.notify_one();
     Ok(status)
+}
+
+/// The revisions of projects and sets share their ids.
+pub(super) fn require_free(view: &View, group: &PathId) -> Result<(), Fault> {
+    match view.projects.get(group).is_some_and(|it| it.set.is_some()) {
+        true => Err(Fault::conflict(
+            format!("the name {group} is reserved"),
+            "choose another name for the project",
+        )),
+        false => Ok(()),
+    }
 }
 
 /// `::rollout`

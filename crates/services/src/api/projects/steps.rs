@@ -14,7 +14,7 @@ use proffer_marathon::{Document, Invalid, PathId};
 use proffer_projects::{Action, Fact, Migration, Observed, Step, Work};
 use proffer_types::record::Rights;
 use proffer_types::{Caller, Sight};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::{delegation, rollback, secrets};
@@ -23,7 +23,9 @@ use crate::api::fault::Fault;
 use crate::api::jobs::{JobCall, Mode};
 use crate::{Services, View};
 
+/// A waiting revision is planned again after a tenth of its wait, within these bounds.
 const PERIOD: Duration = Duration::from_millis(100);
+const PERIOD_MAX: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// A step that is being performed. Each of its writes checks it inside the loop that owns the state.
@@ -68,8 +70,8 @@ impl Guard {
         // The checks for outages would refuse a stop whose successor comes in another step.
         let force =
             revision.force || matches!(action, Action::Suspend(_) | Action::Remove(_) | Action::Prune(_));
-        let (pull, team) = (revision.request.pull, group.top());
-        let target = format!("/proffer/v1/services?force={force}&pull={pull}&role={}", team.name());
+        let mut target = format!("/proffer/v1/services?force={force}&pull={}", revision.request.pull);
+        target.extend(revision.set.is_none().then(|| format!("&role={}", group.top().name())));
         let (request, rights) = (Request::new("POST", &target), proffer_types::access::Rights::Open);
         let (caller, client, prefix, host, https, leader) = Default::default();
         let incoming = Incoming { request, caller, rights, client, prefix, host, https, leader };
@@ -112,12 +114,13 @@ pub(crate) async fn run(services: Services) -> Infallible {
 
 /// Returns the group once its project has nothing more to do.
 async fn settle(services: &Services, group: PathId) -> PathId {
-    let mut last_error = String::new();
+    let (mut last_error, mut last_step) = (String::new(), Instant::now());
     while services.view().projects.get(&group).is_some_and(|it| !it.is_settled()) {
         let Some(step) = observe(services, &services.view(), |it| proffer_projects::plan(&group, &it)) else {
-            sleep(PERIOD).await;
+            sleep((last_step.elapsed() / 10).clamp(PERIOD, PERIOD_MAX)).await;
             continue;
         };
+        last_step = Instant::now();
         let guard = Guard { services: services.clone(), step };
         let result = match Box::pin(perform(&guard)).await {
             Err(fault)
@@ -199,7 +202,7 @@ async fn perform(guard: &Guard) -> Result<(), Fault> {
             outcome.await.map(drop)
         }
         (Action::Deploy { remove }, Some(Work::Services(specs, warnings))) => {
-            let document = Document { services: specs.clone(), groups: Vec::new() };
+            let document = Document { services: specs.clone(), groups: revision.manifest.groups.clone() };
             crate::api::services::put(&call, document, warnings.clone(), remove.clone()).await.map(drop)
         }
         (Action::DefineJob, Some(Work::Job(migration))) => {
@@ -215,7 +218,17 @@ async fn perform(guard: &Guard) -> Result<(), Fault> {
                 .await
         }
         (Action::StartJob(id), _) => JobCall::new(&call).start(id).await.map(drop),
-        (Action::Deploy { .. } | Action::DefineJob, _) => {
+        (Action::StoreJobs, Some(Work::Definitions(all))) => {
+            for (job, schedules) in all {
+                let jobs = JobCall::new(&call);
+                if !jobs.has(job, schedules) {
+                    let stored = jobs.define(job.clone(), Some(schedules.clone()), Mode::Either).await;
+                    stored.map_err(|it| Fault::new(it.0.status, format!("job {}: {}", job.id, it.text())))?;
+                }
+            }
+            guard.record(Fact::Complete).await
+        }
+        (Action::Deploy { .. } | Action::DefineJob | Action::StoreJobs, _) => {
             unreachable!("the planner derives it from the stage")
         }
     }

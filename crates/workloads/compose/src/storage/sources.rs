@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the named volume `db` | `eng_shop__volume.db` |
 //! | `./data/db` | `eng_shop__files.data.db` |
-//! | a large read-only `./site` of the service `web` | `eng_shop__copy.web.site` |
+//! | a large read-only `./site` of the service `web` | `eng_shop__copy.web.site`; further versions have `copy2` and `copy3` |
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
 //! Which volume each mount gets.
 
-use proffer_marathon::labels::VOLUME;
-use proffer_marathon::project::ImageFacts;
+use proffer_marathon::labels::{CONTENT, VOLUME};
+use proffer_marathon::project::{FileCopy, ImageFacts};
 use serde_json::json;
 
 use super::{Machine, web};
@@ -55,6 +55,34 @@ fn binary_files_are_uploaded_and_variables_become_secrets() {
     assert_eq!(machine.mounts(), ["/img=shop__copy.web.img,ro,grow,subpath=data"]);
     assert_eq!(machine.app("web")["container"]["volumes"][0]["containerPath"], "/app/.env");
     assert!(machine.project().secrets.len() == 1 && !machine.app("web").to_string().contains("hunter2"));
+}
+
+#[test]
+fn new_read_only_files_spare_the_copies_in_use() {
+    let machine = || web("volumes: ['./img:/a:ro', './img:/b:ro']").file("img/a", b"\x89PNG");
+    let own = machine().app("web")["labels"][CONTENT].as_str().map(str::to_owned);
+    let (other, unused) = (Some("other".to_owned()), None);
+    for (existing, expected) in [
+        (vec![("", 1, &own)], ""),
+        (vec![("", 1, &other)], "2"),
+        (vec![("2", 1, &other), ("3", 1, &own), ("", 1, &other)], "3"),
+        (vec![("2", 1, &other), ("", 1, &unused)], ""),
+        (vec![("", 1, &other), ("3", 1, &other), ("2", 1, &other)], "2"),
+        (vec![("3", 2, &other), ("2", 1, &own), ("", 1, &unused)], "4"),
+    ] {
+        let (mut machine, name) = (machine(), |number| format!("shop__copy{number}.web.img"));
+        let copy = |(number, agent, content): (_, _, &Option<_>)| FileCopy {
+            volume: name(number),
+            agent,
+            content: content.clone(),
+        };
+        machine.input.survey.copies = existing.into_iter().map(copy).collect();
+        assert_eq!(
+            machine.mounts(),
+            ["/a", "/b"].map(|at| format!("{at}={},ro,grow,subpath=data", name(expected)))
+        );
+        assert_eq!(Vec::from_iter(machine.project().volumes.into_keys()), [name(expected)]);
+    }
 }
 
 #[test]

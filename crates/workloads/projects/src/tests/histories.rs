@@ -40,9 +40,7 @@ impl Drop for History {
 
 impl History {
     fn below(&mut self, bound: usize) -> usize {
-        self.random =
-            self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        (self.random >> 33) as usize % bound
+        below(&mut self.random, bound)
     }
 
     fn accept(&mut self, what: &str) {
@@ -111,7 +109,7 @@ impl History {
                 self.log.push(value.clone());
                 self.model.secrets.insert(KEY.into(), value.clone());
             }
-            3 if self.model.projects.of_job("shop.migrate").is_some()
+            3 if !self.model.projects.of_job("shop.migrate", |_| true).is_empty()
                 && !self.model.status().to_prune.contains("shop.migrate") =>
             {
                 self.accept("remove the job");
@@ -188,12 +186,21 @@ impl History {
     }
 }
 
-#[test]
 #[allow(clippy::disallowed_methods, reason = "the variable only selects seeds")]
-fn random_histories_keep_the_properties() {
+pub(super) fn seeds() -> std::ops::Range<u64> {
     let seeds = std::env::var("PROFFER_PROJECT_SEEDS").unwrap_or_else(|_| "0..100".into());
     let (from, to) = seeds.split_once("..").expect("FROM..TO");
-    for seed in from.parse::<u64>().unwrap()..to.parse().unwrap() {
+    from.parse().unwrap()..to.parse().unwrap()
+}
+
+pub(super) fn below(random: &mut u64, bound: usize) -> usize {
+    *random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+    (*random >> 33) as usize % bound
+}
+
+#[test]
+fn random_histories_keep_the_properties() {
+    for seed in seeds() {
         let log = vec![format!("of a project, seed {seed}: its commands were")];
         History {
             model: Model::new(),

@@ -78,8 +78,8 @@ pub(super) struct Model {
     masters: Masters,
     /// The services' tasks, each with its resources and its next state.
     instances: BTreeMap<TaskId, (Spec, Pools, State)>,
-    /// The step that is being performed, with a fact that it has yet to record.
-    step: Option<(Step, Option<Fact>)>,
+    /// The step that is being performed for each revision, with a fact that it has yet to record.
+    steps: BTreeMap<PathId, (Step, Option<Fact>)>,
     /// The commands of all migrations that were started.
     pub migrations: Vec<String>,
     /// With the hidden copies. A value that starts with `put` is a user's.
@@ -93,11 +93,7 @@ impl Model {
         let mut masters = Masters::default();
         let total = quantities([100_000, 1 << 40, 1 << 40, 0]).with_ports(port_ranges(31000..=32000));
         masters.join(agent(AGENT.0, unreserved(total)));
-        masters.create(
-            AGENT,
-            NewVolume { name: "shop/shop__data".into(), bytes: 1 << 20, ..Default::default() },
-        );
-        let (generation, projects, desired, tasks, instances, step, migrations) = Default::default();
+        let (generation, projects, desired, tasks, instances, steps, migrations) = Default::default();
         let (now, actual, jobs) = (1_772_355_600_000, Actual::new(1), Jobs::new(Zones::none()));
         let mut model = Self {
             now,
@@ -109,13 +105,19 @@ impl Model {
             tasks,
             masters,
             instances,
-            step,
+            steps,
             migrations,
             secrets: BTreeMap::new(),
             is_revoked: false,
         };
-        model.run_services();
+        model.create_volume("shop__data");
         model
+    }
+
+    pub(super) fn create_volume(&mut self, name: &str) {
+        self.masters
+            .create(AGENT, NewVolume { name: format!("shop/{name}"), bytes: 1 << 20, ..Default::default() });
+        self.run_services();
     }
 
     pub(super) fn observed(&self) -> Observed<'_> {
@@ -154,6 +156,21 @@ impl Model {
         prune: Prune,
         restores: Option<Arc<Release>>,
     ) {
+        let (revision, mut projects) =
+            (self.revision(steps, replaces, prune, restores), self.projects.clone());
+        projects.submit(shop(), revision, u64::MAX, self.observed());
+        let used = projects.secret_copies(&shop());
+        self.secrets.retain(|name, _| name == KEY || used.contains(name));
+        self.projects = projects;
+    }
+
+    pub(super) fn revision(
+        &mut self,
+        steps: Vec<project::Step>,
+        replaces: bool,
+        prune: Prune,
+        restores: Option<Arc<Release>>,
+    ) -> Revision {
         let mut request = RolloutRequest { steps, ..RolloutRequest::default() };
         let (group, manifest) = (shop(), Manifest::parse(&shop(), &request).unwrap());
         let parts = Group { apps: manifest.apps().map(|(_, it)| it).collect(), jobs: Vec::new() };
@@ -183,11 +200,7 @@ impl Model {
             restores,
             ..Default::default()
         };
-        let mut projects = self.projects.clone();
-        projects.submit(shop(), Revision::new(&group, submission).unwrap(), u64::MAX, self.observed());
-        let used = projects.secret_copies(&group);
-        self.secrets.retain(|name, _| name == KEY || used.contains(name));
-        self.projects = projects;
+        Revision::new(&group, submission).unwrap()
     }
 
     fn supply(&mut self, key: &str) -> Secrets {
@@ -237,6 +250,10 @@ impl Model {
         self.edit(None, vec![spec.id().clone()], |edit| edit.put(spec));
     }
 
+    pub(super) fn remove(&mut self, id: &PathId) {
+        self.edit(None, vec![id.clone()], |edit| _ = edit.remove(id));
+    }
+
     pub(super) fn remove_group(&mut self) {
         self.edit(None, Vec::new(), |edit| _ = edit.remove_group(&shop()));
     }
@@ -248,7 +265,9 @@ impl Model {
     }
 
     pub(super) fn remove_job(&mut self, job: &str) {
-        self.projects.overrule_job(job, "ada");
+        for holder in self.projects.of_job(job, |_| true) {
+            self.projects.overrule_job(&holder, job, "ada");
+        }
         self.jobs.set(&job.into(), None);
     }
 
@@ -258,13 +277,32 @@ impl Model {
         let releases = json!({"/shop": self.projects.releases(&shop())});
         self.projects =
             Projects::load(serde_json::from_str(&stored).unwrap(), serde_json::from_value(releases).unwrap());
-        self.step = None;
+        self.steps.clear();
     }
 
     /// Plans a step, or makes one of its writes.
     pub(super) fn run_project(&mut self) {
-        let Some((step, fact)) = self.step.take().filter(|(step, _)| step.is_due(&self.observed())) else {
-            self.step = plan(&shop(), &self.observed()).map(|step| (step, None));
+        self.run_revision(&shop());
+    }
+
+    pub(super) fn unsettled(&self) -> Vec<PathId> {
+        self.projects.all().filter(|(_, it)| !it.is_settled()).map(|(id, _)| id.clone()).collect()
+    }
+
+    fn remember(&mut self, step: Step, fact: Fact) {
+        self.steps.insert(step.group.clone(), (step, Some(fact)));
+    }
+
+    fn define(&mut self, job: proffer_jobs::Job) {
+        let definition = proffer_jobs::Definition::new(job, proffer_types::Role::new("shop").unwrap());
+        let entry = self.jobs.define(definition, None, self.now).unwrap();
+        self.jobs.set(&entry.id().into(), Some(Arc::new(entry)));
+    }
+
+    pub(super) fn run_revision(&mut self, id: &PathId) {
+        let Some((step, fact)) = self.steps.remove(id).filter(|(step, _)| step.is_due(&self.observed()))
+        else {
+            self.steps.extend(plan(id, &self.observed()).map(|step| (id.clone(), (step, None))));
             return;
         };
         let fact = fact.or_else(|| step.refused("denied".into()).filter(|_| self.is_revoked));
@@ -287,18 +325,18 @@ impl Model {
                 let entry = self.jobs.define(job.definition.clone(), None, self.now).unwrap();
                 let last_run = entry.runs().map(|it| it.number).max().unwrap_or(0);
                 self.jobs.set(&entry.id().into(), Some(Arc::new(entry)));
-                self.step = Some((step, Some(Fact::Defined { last_run, warning: None })));
+                self.remember(step, Fact::Defined { last_run, warning: None });
             }
             (Action::PublishSecret(name), _) => {
                 self.secrets
                     .insert(name.clone(), self.secrets[&step.revision.secrets.supplied[&name].copy].clone());
-                self.step = Some((step, Some(Fact::Published(name))));
+                self.remember(step, Fact::Published(name));
             }
             (Action::SettleSecret { name, restore, published }, _) => {
                 let is_own = published.iter().any(|it| self.secrets[it] == self.secrets[&name]);
                 let former = restore.filter(|_| is_own).map(|it| self.secrets[&it].clone());
                 self.secrets.extend(former.map(|value| (name.clone(), value)));
-                self.step = Some((step, Some(Fact::Settled(name))));
+                self.remember(step, Fact::Settled(name));
             }
             (Action::KeepRelease, _) => {
                 let mut projects = self.projects.clone();
@@ -306,14 +344,15 @@ impl Model {
                 self.projects = projects;
             }
             (Action::RestoreJob(index), _) => {
-                let job = step.revision.restores.as_ref().unwrap().jobs[index].0.clone();
-                let definition =
-                    proffer_jobs::Definition::new(job, proffer_types::Role::new("shop").unwrap());
-                let entry = self.jobs.define(definition, None, self.now).unwrap();
-                self.jobs.set(&entry.id().into(), Some(Arc::new(entry)));
-                self.step = Some((step, Some(Fact::JobRestored(None))));
+                self.define(step.revision.restores.as_ref().unwrap().jobs[index].0.clone());
+                self.remember(step, Fact::JobRestored(None));
+            }
+            (Action::StoreJobs, Some(Work::Definitions(all))) => {
+                all.iter().for_each(|(job, _)| self.define(job.clone()));
+                self.remember(step, Fact::Complete);
             }
             (Action::PruneJob(job), _) => {
+                self.jobs.check_removal(self.jobs.get(&job).unwrap(), true).unwrap();
                 assert!(self.jobs.get(&job).unwrap().active.is_empty(), "a migration is killed");
                 self.jobs.set(&job.into(), None);
             }
@@ -402,7 +441,7 @@ impl Model {
     /// Does everything but end a migration.
     pub(super) fn work(&mut self) {
         for _ in 0..40 {
-            self.run_project();
+            self.unsettled().iter().for_each(|id| self.run_revision(id));
             self.run_services();
             self.run_agent();
         }

@@ -3,7 +3,7 @@ use proffer_marathon::project::{Prune, RolloutRequest, Step};
 use serde_json::json;
 
 use super::model::{KEY, Model, app, deploy, id, migrate, shop, spec, with_key};
-use crate::{Manifest, bridge_segments};
+use crate::{Manifest, bridge};
 
 fn deployed() -> Model {
     let mut model = Model::new();
@@ -201,7 +201,7 @@ fn a_service_leaves_a_segment_only_after_the_old_instances_have_gone() {
     for (wanted, first) in [(["b", "b"], Some(["a,b", "a,b"])), (["a,b", "a"], None), (["b", "c"], None)] {
         let mut request = RolloutRequest { steps: vec![apps(wanted)], ..Default::default() };
         let manifest = Manifest::parse(&shop(), &request).unwrap();
-        bridge_segments(&mut request, &manifest, model.observed());
+        bridge(&mut request, &manifest, model.observed());
         Manifest::parse(&shop(), &request).unwrap();
         assert_eq!(request.steps, Vec::from_iter(first.into_iter().chain([wanted]).map(apps)));
     }
@@ -223,4 +223,76 @@ fn a_service_that_a_partial_release_has_not_replaced_keeps_its_secret() {
     model.settle();
     assert_eq!(keys(&model), ["old", "old"]);
     assert!(model.projects.get(&shop()).unwrap().is_settled());
+}
+
+#[test]
+fn the_successor_of_a_database_has_its_name_until_the_old_clients_have_gone() {
+    let step = |name, aliases: Option<&str>| {
+        let mut app = app(name, "v1");
+        app["networks"] = json!([{"mode": "container", "name": "shop"}]);
+        aliases.into_iter().for_each(|it| app["labels"][labels::ALIASES] = it.into());
+        Step::Deploy(vec![app])
+    };
+    let mut model = Model::new();
+    model.add(vec![step("db", None), step("web", None)], false);
+    model.settle();
+    let renamed = vec![step("db2", None), migrate("migrate", "bad"), step("web", None)];
+    let bridged = [&[step("db2", Some("db"))], &renamed[1..], &renamed[..1]].concat();
+    // The second time, the first attempt has failed at its migration.
+    for suspend in [[(id("db"), 0)].into(), Default::default()] {
+        let mut request = RolloutRequest { steps: renamed.clone(), suspend, ..Default::default() };
+        let manifest = Manifest::parse(&shop(), &request).unwrap();
+        bridge(&mut request, &manifest, model.observed());
+        Manifest::parse(&shop(), &request).unwrap();
+        assert_eq!(request.steps, bridged);
+        model.add(bridged[..3].into(), false);
+        model.settle();
+        assert_eq!(model.census(), "db2=v1 web=v1");
+    }
+}
+
+#[test]
+fn a_revision_knows_which_copies_of_its_files_are_intact() {
+    let step = |number: &str, content: &str| {
+        let mut app = app("web", content);
+        (app["instances"], app["labels"][labels::CONTENT]) = (json!(0), content.into());
+        app["labels"][format!("{}/site", labels::VOLUME)] = format!("shop__copy{number}.web.site,ro").into();
+        RolloutRequest { steps: vec![Step::Deploy(vec![app])], ..Default::default() }
+    };
+    let mut model = Model::new();
+    let names = ["", "2", "3"].map(|number| format!("shop__copy{number}.web.site"));
+    names.iter().for_each(|name| model.create_volume(name));
+    for (number, content) in [("", "a"), ("2", "b")] {
+        model.add(step(number, content).steps, false);
+        model.settle();
+    }
+    let state = |model: &Model| {
+        let copies = model.observed().copies(&shop(), names.iter().map(|it| (it.as_str(), 0)).collect());
+        let lost = model
+            .projects
+            .releases(&shop())
+            .iter()
+            .map(|it| it.lost_copies(&shop(), model.desired.tree()).len());
+        (
+            Vec::from_iter(copies.into_iter().map(|it| it.content.unwrap_or_default())).join(","),
+            Vec::from_iter(lost),
+        )
+    };
+    assert_eq!(state(&model), ("b,a,".into(), vec![0, 0]));
+    model.projects.overwrite_copies(&shop(), &Manifest::parse(&shop(), &step("", "c")).unwrap());
+    model.fail_over();
+    assert_eq!(state(&model), ("b,,".into(), vec![1, 0]));
+}
+
+#[test]
+fn the_ten_newest_releases_are_kept() {
+    let mut model = Model::new();
+    for number in 0..12 {
+        model.add(vec![deploy("web", &format!("v{number}"))], false);
+        model.settle();
+    }
+    let kept = Vec::from_iter(
+        model.projects.releases(&shop()).iter().map(|it| super::model::cmd(&it.services[0].spec)),
+    );
+    assert_eq!((kept.len(), kept[0]), (10, "v2"));
 }

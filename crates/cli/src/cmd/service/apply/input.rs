@@ -25,11 +25,10 @@ const KEYS: [&str; 11] =
 pub(super) struct Input {
     /// Apps, pods and groups.
     pub(super) services: Vec<Value>,
-    /// Parents first.
-    pub(super) jobs: Vec<(String, Value)>,
+    pub(super) jobs: Vec<Value>,
     pub(super) projects: Vec<(Files, Project)>,
     /// The file of each service and job. Only the ids of services start with a slash.
-    pub(super) sources: BTreeMap<String, String>,
+    sources: BTreeMap<String, String>,
     team: Option<String>,
     seen: BTreeSet<PathBuf>,
     mentioned: BTreeSet<PathBuf>,
@@ -41,32 +40,6 @@ fn invalid(name: impl std::fmt::Display, why: impl std::fmt::Display) -> Failure
 
 pub(super) fn file_args(file: &Path) -> FileArgs {
     FileArgs { file: file.into(), more: Vec::new(), project: None, profile: Vec::new(), env_file: Vec::new() }
-}
-
-/// Orders ids so that each follows its parents. Those in a cycle come last.
-pub(super) fn parents_first(mut open: BTreeMap<String, Vec<String>>) -> Vec<String> {
-    let mut order = Vec::new();
-    loop {
-        let ready = Vec::from_iter(
-            open.iter()
-                .filter(|(_, parents)| !parents.iter().any(|it| open.contains_key(it)))
-                .map(|(id, _)| id.clone()),
-        );
-        if ready.is_empty() {
-            return order.into_iter().chain(open.into_keys()).collect();
-        }
-        ready.iter().for_each(|id| drop(open.remove(id)));
-        order.extend(ready);
-    }
-}
-
-pub(super) fn parents(job: &Value) -> Vec<String> {
-    job["dependencies"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|it| Some(it["id"].as_str()?.into()))
-        .collect()
 }
 
 impl Input {
@@ -83,9 +56,6 @@ impl Input {
                     .next("definitions are files named *.json, *.yaml or *.yml"));
             }
         }
-        let mut jobs = BTreeMap::from_iter(std::mem::take(&mut input.jobs));
-        let order = parents_first(jobs.iter().map(|(id, job)| (id.clone(), parents(job))).collect());
-        input.jobs = order.iter().filter_map(|id| jobs.remove_entry(id)).collect();
         Ok(input)
     }
 
@@ -186,7 +156,7 @@ impl Input {
             let id = crate::cmd::job::normalize(&mut document)
                 .map_err(|it| Failure { what: format!("{name}: {}", it.what), ..it })?;
             self.claim(&id, name)?;
-            self.jobs.push((id, document));
+            self.jobs.push(document);
         } else {
             let (parsed, warnings) = parse_document(&document).map_err(|why| invalid(name, why))?;
             warnings.iter().for_each(|it| warn(&format!("{name}: {it}")));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
-use proffer_compose::{Entry, FILE_BYTES_MAX, Host, Input, Project, Source, Step};
+use proffer_compose::{Entry, FILE_BYTES_MAX, Host, Input, Project, Source};
 use proffer_marathon::Problem;
 
 use crate::args::service::FileArgs;
@@ -28,8 +28,6 @@ pub(in crate::cmd::service) enum Definition {
 /// A Compose project that is yet to be translated.
 pub(in crate::cmd::service) struct Files {
     pub(in crate::cmd::service) input: Input,
-    /// The sets of `proffer apply`, by the ids of services and jobs.
-    pub(in crate::cmd::service) sets: BTreeMap<String, String>,
     pub(super) host: ThisMachine,
 }
 
@@ -166,34 +164,19 @@ pub(in crate::cmd::service) fn read(args: &FileArgs) -> Result<Definition, Failu
         env_files,
         ..Input::default()
     };
-    Ok(Definition::Compose(Box::new(Files { input, sets: BTreeMap::new(), host: ThisMachine::default() })))
+    Ok(Definition::Compose(Box::new(Files { input, host: ThisMachine::default() })))
 }
 
 impl Files {
-    /// A copy that reads the local trees again.
-    pub(in crate::cmd::service) fn again(&self) -> Self {
-        Self { input: self.input.clone(), sets: self.sets.clone(), host: ThisMachine::default() }
-    }
-
     pub(in crate::cmd::service) fn translate(&self) -> Result<Project, Failure> {
-        let mut project = proffer_compose::translate(&self.input, &self.host).map_err(|refusals| {
+        proffer_compose::translate(&self.input, &self.host).map_err(|refusals| {
             let lines =
                 String::from_iter(refusals.0.iter().map(|it| format!("\n  {}", clean(&it.to_string()))));
             Failure::new(
                 Code::Usage,
                 format!("the Compose project cannot be deployed, and nothing was changed{lines}"),
             )
-        })?;
-        let parts = project.steps.iter_mut().flat_map(|step| match step {
-            Step::Deploy(apps) => apps,
-            Step::Run(job) => std::slice::from_mut(job),
-        });
-        for part in parts {
-            if let Some(set) = part["id"].as_str().and_then(|id| self.sets.get(id)) {
-                part["labels"][proffer_marathon::labels::SET] = set.as_str().into();
-            }
-        }
-        Ok(project)
+        })
     }
 }
 

@@ -1,7 +1,7 @@
 //! `proffer service add`, `convert` and `rollback` for a Compose project. The daemon checks and deploys its manifest.
 
 pub(super) mod files;
-mod rollout;
+pub(super) mod rollout;
 mod survey;
 mod trees;
 mod uploads;
@@ -9,7 +9,7 @@ mod uploads;
 use std::time::Duration;
 
 use proffer_compose::Project;
-use proffer_marathon::project::{DeployPlan, Overview, PortStatus, Prune};
+use proffer_marathon::project::{DeployPlan, DeployRequest, Overview, PortStatus, Prune};
 use proffer_marathon::status::{Changed, ServiceDetail};
 use proffer_marathon::{PathId, Version};
 use serde::Serialize;
@@ -46,10 +46,6 @@ pub(super) struct Done {
     pub(super) changed: Option<Changed>,
     pub(super) record: Value,
     pub(super) text: String,
-    /// The group as it is sent to the daemon.
-    pub(super) definition: Value,
-    /// See [`Project::planned`].
-    pub(super) planned: String,
     pub(super) result: Result<u8, Failure>,
 }
 
@@ -69,12 +65,12 @@ pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
 }
 
 fn old_daemon() -> Failure {
-    Failure::new(Code::Conflict, "this proffer-services is too old to deploy a project for this command")
+    Failure::new(Code::Conflict, "this proffer-services is too old for this command")
         .next("upgrade it, or use the `proffer` of its release")
 }
 
 /// Posts to a route of a project, or to its dry run.
-async fn send<T: DeserializeOwned>(
+pub(super) async fn send<T: DeserializeOwned>(
     cluster: &Cluster,
     route: &str,
     dry_run: bool,
@@ -89,13 +85,22 @@ async fn send<T: DeserializeOwned>(
     }
 }
 
-pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> Result<Done, Failure> {
-    let (draft, change) = (files.translate()?, args.change);
-    let route = format!("projects{}::deploy?force={}&pull={}", draft.group, change.force, args.pull);
-    if let Err(failure) = Box::pin(survey::complete(cluster, &mut files, &draft, args)).await {
+fn route(project: &Project, args: &AddArgs) -> String {
+    format!("projects{}::deploy?force={}&pull={}", project.group, args.change.force, args.pull)
+}
+
+/// Translates a project with what the cluster knows about it.
+pub(super) async fn translate(
+    cluster: &Cluster,
+    files: &mut Files,
+    args: &AddArgs,
+) -> Result<Project, Failure> {
+    let draft = files.translate()?;
+    if let Err(failure) = Box::pin(survey::complete(cluster, files, &draft, args)).await {
         // A missing permission comes before an unreadable image, as in a dry run.
         if failure.code == Code::Conflict
-            && let Err(denial) = send::<Value>(cluster, &route, true, json!(draft.manifest())).await
+            && let Err(denial) =
+                send::<Value>(cluster, &route(&draft, args), true, json!(draft.manifest())).await
             && denial.code == Code::Denied
         {
             return Err(denial);
@@ -108,42 +113,83 @@ pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> 
             false => failure,
         });
     }
-    let project = &files.translate()?;
-    files::warn(project);
-    let mut uploads = Box::pin(Uploads::check(cluster, &files, project, args.overwrite_files)).await?;
-    let mut manifest = project.manifest();
-    uploads.add_to(&mut manifest);
-    // Until its successor is healthy, a renamed service is the one that serves.
-    manifest.prune = match (args.prune, change.wait.wait) {
-        (false, _) => Prune::Never,
-        (true, false) => Prune::AtOnce,
-        (true, true) => Prune::WhenHealthy,
-    };
-    let route = format!("{route}&since={}", files.input.survey.ended_rollout);
-    let mut plan: DeployPlan = send(cluster, &route, args.dry_run, json!(manifest)).await?;
-    uploads.follow(&plan);
-    plan.warnings.iter().for_each(|it| warn(it));
-    for id in plan.orphans.iter().filter(|_| !args.prune) {
-        warn(&format!("{id} is no longer in the project; --prune removes it"));
+    files.translate().inspect(files::warn)
+}
+
+/// A project on its way to the daemon.
+pub(super) struct Pending<'a> {
+    cluster: &'a Cluster,
+    project: &'a Project,
+    args: &'a AddArgs,
+    uploads: Uploads<'a>,
+    pub(super) manifest: DeployRequest,
+    /// An equal revision with a higher id is not repeated.
+    pub(super) since: u64,
+}
+
+impl<'a> Pending<'a> {
+    pub(super) async fn new(
+        cluster: &'a Cluster,
+        files: &Files,
+        project: &'a Project,
+        args: &'a AddArgs,
+    ) -> Result<Self, Failure> {
+        let uploads = Box::pin(Uploads::check(cluster, files, project, args.overwrite_files)).await?;
+        let mut manifest = project.manifest();
+        uploads.add_to(&mut manifest);
+        // Until its successor is healthy, a renamed service is the one that serves.
+        manifest.prune = match (args.prune, args.change.wait.wait) {
+            (false, _) => Prune::Never,
+            (true, false) => Prune::AtOnce,
+            (true, true) => Prune::WhenHealthy,
+        };
+        Ok(Self { cluster, project, args, uploads, manifest, since: files.input.survey.ended_rollout })
     }
-    let created = plan.created_volumes.keys().map(|name| format!("volume {name} is created"));
-    let storage = Vec::from_iter(created.chain(uploads.changes()).chain(stops(&plan)));
+
+    /// Prints the plan's warnings. Returns what happens to the project's storage.
+    pub(super) fn review(&mut self, plan: &DeployPlan) -> Vec<String> {
+        self.uploads.follow(plan);
+        plan.warnings.iter().for_each(|it| warn(it));
+        for id in plan.orphans.iter().filter(|_| !self.args.prune) {
+            warn(&format!("{id} is no longer in the project; --prune removes it"));
+        }
+        let created = plan.created_volumes.keys().map(|name| format!("volume {name} is created"));
+        created.chain(self.uploads.changes()).chain(stops(plan)).collect()
+    }
+
+    pub(super) async fn upload(&mut self) -> Result<(), Failure> {
+        self.manifest.has_uploads = false;
+        Box::pin(self.uploads.upload()).await
+    }
+
+    /// Follows the revision that the daemon has accepted.
+    pub(super) async fn follow(&self, plan: &DeployPlan) -> Result<Done, Failure> {
+        let Self { cluster, project, args, .. } = *self;
+        let mut followed =
+            Box::pin(rollout::follow(cluster, plan, &project.optional, args.change.wait, true)).await?;
+        let is_unused =
+            |name: &String| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it));
+        followed.changed.kept_volumes.retain(is_unused);
+        report(cluster, project, followed, args.change.wait).await
+    }
+}
+
+pub(super) async fn add(cluster: &Cluster, mut files: Files, args: &AddArgs) -> Result<Done, Failure> {
+    let project = translate(cluster, &mut files, args).await?;
+    let mut pending = Pending::new(cluster, &files, &project, args).await?;
+    let route = format!("{}&since={}", route(&project, args), pending.since);
+    let mut plan: DeployPlan = send(cluster, &route, args.dry_run, json!(pending.manifest)).await?;
+    let storage = pending.review(&plan);
     if args.dry_run {
-        return Ok(dry_run(project, plan, args.prune, &storage));
+        return Ok(dry_run(plan, args.prune, &storage));
     }
     let network = plan.network.as_ref().map(|name| format!("network {name} created"));
     storage.iter().chain(&network).filter(|_| !cluster.quiet).for_each(|line| tell!("{}", clean(line)));
-    if manifest.has_uploads {
-        Box::pin(uploads.upload()).await?;
-        manifest.has_uploads = false;
-        plan = send(cluster, &route, false, json!(manifest)).await?;
+    if pending.manifest.has_uploads {
+        pending.upload().await?;
+        plan = send(cluster, &route, false, json!(pending.manifest)).await?;
     }
-    let mut followed =
-        Box::pin(rollout::follow(cluster, &plan, &project.optional, change.wait, true)).await?;
-    let is_unused =
-        |name: &String| name.rsplit('/').next().is_none_or(|it| !project.volumes.contains_key(it));
-    followed.changed.kept_volumes.retain(is_unused);
-    report(cluster, project, followed, change.wait).await
+    pending.follow(&plan).await
 }
 
 fn stops(plan: &DeployPlan) -> impl Iterator<Item = String> {
@@ -213,17 +259,10 @@ async fn report(
         )
         .next("correct the cause in the warnings above, and add the project again")),
     };
-    Ok(Done {
-        changed: Some(all),
-        record,
-        text,
-        definition: project.definition(),
-        planned: project.planned(),
-        result,
-    })
+    Ok(Done { changed: Some(all), record, text, result })
 }
 
-fn dry_run(project: &Project, plan: DeployPlan, prunes: bool, storage: &[String]) -> Done {
+pub(super) fn dry_run(plan: DeployPlan, prunes: bool, storage: &[String]) -> Done {
     let DeployPlan { preview: mut planned, network, secrets, jobs, orphans, .. } = plan;
     planned
         .warnings
@@ -243,14 +282,7 @@ fn dry_run(project: &Project, plan: DeployPlan, prunes: bool, storage: &[String]
     let mut record = json!(planned);
     (record["secrets"], record["jobs"], record["removed"]) = (json!(secrets), json!(jobs), json!(removed));
     record["storage"] = json!(storage);
-    Done {
-        changed: None,
-        record,
-        text,
-        definition: project.definition(),
-        planned: project.planned(),
-        result: Ok(0),
-    }
+    Done { changed: None, record, text, result: Ok(0) }
 }
 
 /// Where the project's ports are reached, once the proxies have reported. Adds what keeps them from working.

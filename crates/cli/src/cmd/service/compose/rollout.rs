@@ -1,4 +1,4 @@
-//! Shows the progress of a project's revision.
+//! Shows the progress of the revision of a project or a set.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use crate::render::{tell, warn};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const CONTINUES: &str = "the cluster deploys the rest of the project if this step succeeds";
 
-struct Follower<'a> {
+pub(in crate::cmd::service) struct Follower<'a> {
     cluster: &'a Cluster,
     group: &'a PathId,
-    status: Rollout,
+    pub(in crate::cmd::service) status: Rollout,
 }
 
 /// What a revision has done.
@@ -43,9 +43,7 @@ pub(super) async fn follow(
     args: WaitArgs,
     awaits_pruning: bool,
 ) -> Result<Followed, Failure> {
-    let status = plan.rollout.clone().ok_or_else(super::old_daemon)?;
-    status.warnings.iter().for_each(|it| warn(it));
-    let (mut follower, limit) = (Follower { cluster, group: &plan.group, status }, args.timeout);
+    let (mut follower, limit) = (Follower::new(cluster, &plan.group, &plan.rollout)?, args.timeout);
     let late = |_| Err(Failure::new(Code::Timeout, format!("timed out after {limit:?}")));
     for index in 0..follower.status.steps {
         let step = timeout(limit, Box::pin(follower.step(index, optional.contains(&index)))).await;
@@ -66,7 +64,8 @@ pub(super) async fn follow(
         all.kept_volumes.extend(changed.kept_volumes);
     }
     let mut waited = if args.wait { wait::wait(cluster, &all, limit).await } else { Ok(0) };
-    if awaits_pruning && matches!(waited, Ok(0)) && !follower.awaits_promotion(&all).await {
+    if awaits_pruning && matches!(waited, Ok(0)) && !follower.awaits_promotion(all.deployment.as_ref()).await
+    {
         waited = timeout(limit, follower.pruning()).await.unwrap_or_else(late).map(|()| 0);
     }
     let Rollout { to_prune, pruned, kept_volumes, error, .. } = follower.status;
@@ -90,7 +89,17 @@ fn incomplete(plan: &DeployPlan) -> String {
     )
 }
 
-impl Follower<'_> {
+impl<'a> Follower<'a> {
+    pub(in crate::cmd::service) fn new(
+        cluster: &'a Cluster,
+        group: &'a PathId,
+        status: &Option<Rollout>,
+    ) -> Result<Self, Failure> {
+        let status = status.clone().ok_or_else(super::old_daemon)?;
+        status.warnings.iter().for_each(|it| warn(it));
+        Ok(Self { cluster, group, status })
+    }
+
     async fn step(&mut self, index: usize, is_optional: bool) -> Result<(), Failure> {
         self.until(|it| it.changes.contains_key(&index) || it.runs.contains_key(&index)).await?;
         let (cluster, is_done) = (self.cluster, |it: &Rollout| it.done > index);
@@ -117,48 +126,57 @@ impl Follower<'_> {
         self.until(is_done).await
     }
 
-    async fn awaits_promotion(&self, changed: &Changed) -> bool {
-        let Some(id) = changed.deployment.as_ref().filter(|_| !self.status.to_prune.is_empty()) else {
+    /// Whether pruning waits for a person to promote this deployment.
+    pub(in crate::cmd::service) async fn awaits_promotion(&self, deployment: Option<&String>) -> bool {
+        let Some(id) = deployment.filter(|_| !self.status.to_prune.is_empty()) else {
             return false;
         };
         let found = api::call::<Deployment>(self.cluster, request("GET", &format!("deployments/{id}"))).await;
         found.is_ok_and(|it| it.state == DeploymentState::AwaitingPromotion)
     }
 
-    async fn pruning(&mut self) -> Result<(), Failure> {
+    pub(in crate::cmd::service) async fn pruning(&mut self) -> Result<(), Failure> {
         self.until(|it| it.to_prune.is_empty()).await?;
         let Some(why) = &self.status.prune_error else { return Ok(()) };
-        Err(Failure::new(Code::Failed, format!("the project was deployed, but not pruned: {}", clean(why))))
+        Err(Failure::new(Code::Failed, format!("everything was deployed, but not pruned: {}", clean(why))))
     }
 
-    async fn until(&mut self, is_so: impl Fn(&Rollout) -> bool) -> Result<(), Failure> {
+    pub(in crate::cmd::service) async fn until(
+        &mut self,
+        is_so: impl Fn(&Rollout) -> bool,
+    ) -> Result<(), Failure> {
         while !is_so(&self.status) {
             if let Some(why) = &self.status.error {
                 return Err(Failure::new(Code::Failed, clean(why)));
             }
             sleep(POLL_INTERVAL).await;
-            let found =
-                match api::find::<Overview>(self.cluster, request("GET", &format!("projects{}", self.group)))
-                    .await
-                {
-                    Err(failure) if failure.code == Code::Unavailable => continue,
-                    other => other?.and_then(|it| it.rollout),
-                };
-            match found {
-                Some(status) if status.id == self.status.id => {
-                    status
-                        .warnings
-                        .iter()
-                        .skip(self.status.warnings.len())
-                        .for_each(|it| tell!("proffer: warning: {}", clean(it)));
-                    self.status = status;
-                }
-                Some(other) => {
-                    self.status.error =
-                        Some(format!("{} has added another version of the project", other.author))
-                }
-                None => self.status.error = Some("the project was removed".into()),
+            match self.poll().await {
+                Err(failure) if failure.code == Code::Unavailable => {}
+                other => other?,
             }
+        }
+        Ok(())
+    }
+
+    /// Whether the cluster still has something to do.
+    pub(in crate::cmd::service) async fn continues(&mut self) -> bool {
+        _ = self.poll().await;
+        self.status.is_active() || !self.status.to_prune.is_empty()
+    }
+
+    async fn poll(&mut self) -> Result<(), Failure> {
+        let found =
+            api::find::<Overview>(self.cluster, request("GET", &format!("projects{}", self.group))).await?;
+        match found.and_then(|it| it.rollout) {
+            Some(status) if status.id == self.status.id => {
+                let new = status.warnings.iter().skip(self.status.warnings.len());
+                new.for_each(|it| tell!("proffer: warning: {}", clean(it)));
+                self.status = status;
+            }
+            Some(other) => {
+                self.status.error = Some(format!("{} has added another version of the project", other.author))
+            }
+            None => self.status.error = Some("it was removed, or you may no longer see it".into()),
         }
         Ok(())
     }
