@@ -178,6 +178,18 @@ async function projects() {
   await submit('button:text-is("Deploy")');
   await shows('h1', '/eng/shop');
   assert.deepEqual(json('network show shop').roles, ['eng']);
+  await submit('text=Update the project');
+  await page.fill('#file', file.replace('scale: 0', 'scale: 0, environment: {V: second}'));
+  await page.check('#force');
+  await submit('text=Preview changes');
+  await submit('button:text-is("Deploy")');
+  assert(cli('service show eng/shop/web --definition').includes('second'));
+  await page.goto(`${base}/ui/services/eng/shop`);
+  await submit('text=Roll back…');
+  await shows('.changes', 'env.V');
+  await judge('project-rollback');
+  await submit('button:text-is("Roll back")');
+  assert(!cli('service show eng/shop/web --definition').includes('second'));
   cli('service remove --recursive eng/shop');
 }
 

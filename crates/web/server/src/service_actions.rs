@@ -4,7 +4,8 @@
 use axum::response::Response;
 use percent_encoding::percent_decode_str;
 use proffer_client::api::Request;
-use proffer_marathon::preview::{Preview, basis};
+use proffer_marathon::preview::basis;
+use proffer_marathon::project::DeployPlan;
 use proffer_marathon::status::Service;
 use proffer_pages::data::Frame;
 use proffer_pages::{self as html, ActionForm, Page, Verb};
@@ -17,6 +18,9 @@ use super::service_pages::{api_path, send, sentences, titled};
 use super::session::{field, lead_to};
 use super::{Connection, Fault, Web, packages, unsent};
 
+/// The view of `/ui/service-action` that rolls a whole project back.
+const PROJECT_ROLLBACK: &str = "project-rollback";
+
 /// The request that performs an action, without `force` and `expect`.
 fn request(form: &ActionForm) -> Result<Request, Problem> {
     let post = || {
@@ -28,6 +32,15 @@ fn request(form: &ActionForm) -> Result<Request, Problem> {
             let instances =
                 instances.map_err(|_| invalid("instances", "must be a whole number, 0 or more"))?;
             post()?.with_json(json!({ "instances": instances }).to_string())
+        }
+        Verb::Rollback if form.is_project_rollback() => {
+            let mut request = post()?;
+            request.path = request.path.replacen("/services", "/projects", 1);
+            let version = Some(("version", &form.version)).filter(|_| !form.version.is_empty());
+            Request {
+                query: form_urlencoded::Serializer::new(String::new()).extend_pairs(version).finish(),
+                ..request
+            }
         }
         Verb::Rollback if !form.version.is_empty() => {
             post()?.with_json(json!({ "version": form.version }).to_string())
@@ -54,11 +67,11 @@ pub(super) fn dry(request: Request) -> Request {
     Request { path: format!("/dry-run/{}{}", request.method, request.path), method: method.into(), ..request }
 }
 
-/// Adds the precondition of a submitted form, and its consent to replace a deployment.
+/// Adds the precondition of a submitted form, and its consent to replace a deployment or restore secrets.
 pub(super) fn confirmed(request: Request, form: &[u8]) -> Request {
     let mut query = form_urlencoded::Serializer::new(request.query.clone());
-    if !field(form, "force").is_empty() {
-        query.append_pair("force", "true");
+    for consent in ["force", "secrets"].into_iter().filter(|it| !field(form, it).is_empty()) {
+        query.append_pair(consent, "true");
     }
     if let Some(expect) = Some(field(form, "expect")).filter(|expect| !expect.is_empty()) {
         query.append_pair("expect", &expect);
@@ -68,9 +81,36 @@ pub(super) fn confirmed(request: Request, form: &[u8]) -> Request {
 
 /// Adds the result of its dry run to a form.
 async fn previewed(web: &Web, connection: &Connection, form: ActionForm) -> Result<ActionForm, Fault> {
-    let run = async { Ok::<Preview, Fault>(send(web, connection, dry(request(&form)?)).await?.parse()?) };
+    let run = async {
+        let reply = send(web, connection, dry(request(&form)?)).await?;
+        Ok::<_, Fault>(match form.is_project_rollback() {
+            true => reply.parse()?,
+            false => DeployPlan { preview: reply.parse()?, ..DeployPlan::default() },
+        })
+    };
     Ok(match run.await {
-        Ok(preview) => ActionForm {
+        Ok(DeployPlan {
+            restores: Some(version),
+            mut preview,
+            fingerprint,
+            secrets,
+            orphans,
+            warnings,
+            ..
+        }) => {
+            preview.warnings.extend(warnings);
+            preview
+                .warnings
+                .extend(orphans.iter().map(|id| format!("{id} is removed once the other services work")));
+            ActionForm {
+                version: version.to_string(),
+                expect: fingerprint,
+                secrets,
+                preview: Some(preview),
+                ..form
+            }
+        }
+        Ok(DeployPlan { preview, .. }) => ActionForm {
             // The count can still be edited, so the result of scaling is not part of the precondition.
             expect: if form.verb == Verb::Scale { &preview.basis } else { &preview.fingerprint }.clone(),
             needs_force: preview.needs_force,
@@ -131,7 +171,7 @@ fn verb(name: &str) -> Result<Verb, Problem> {
     Verb::ALL.into_iter().find(|verb| verb.name() == name).ok_or_else(unknown_form)
 }
 
-/// `/ui/service-action`: a rollback to a chosen version, or the cancellation of a deployment.
+/// `/ui/service-action`: a rollback of a project or to a chosen version, or the cancellation of a deployment.
 pub(super) async fn page(
     web: &Web,
     connection: &Connection,
@@ -140,8 +180,9 @@ pub(super) async fn page(
 ) -> Result<Page, Fault> {
     let given = |name| field(query.as_bytes(), name);
     let form = ActionForm {
-        verb: verb(&given("view"))?,
+        verb: if given("view") == PROJECT_ROLLBACK { Verb::Rollback } else { verb(&given("view"))? },
         service: given("service"),
+        is_group: given("view") == PROJECT_ROLLBACK,
         deployment: given("deployment"),
         version: given("from"),
         ..ActionForm::default()
@@ -192,6 +233,12 @@ async fn deploy(
             Ok::<Value, Fault>(send(web, connection, confirmed(request(&form)?, body)).await?.parse()?)
         };
         match run.await {
+            Ok(plan) if form.is_project_rollback() && plan["rollout"].is_null() => {
+                (status, error) = (
+                    412,
+                    "Nothing was rolled back, because the project has changed. Review it again.".into(),
+                );
+            }
             Ok(_) => return Ok(lead_to(&next_page(web, connection, &form).await)),
             Err(Fault::Problem(problem)) => (status, error) = (problem.status, sentences(&problem)),
             Err(other) => return Err(other),

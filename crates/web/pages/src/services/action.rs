@@ -52,12 +52,19 @@ pub struct ActionForm {
     /// The precondition of the submission.
     pub expect: String,
     pub needs_force: bool,
+    /// The secrets that the rollback of a project restores.
+    pub secrets: Vec<String>,
     pub preview: Option<Preview>,
     /// Why there is no preview.
     pub problem: String,
 }
 
 impl ActionForm {
+    /// The only groups that can be rolled back are Compose projects.
+    pub fn is_project_rollback(&self) -> bool {
+        self.is_group && self.verb == Verb::Rollback
+    }
+
     /// The page that the action belongs to.
     pub fn page(&self) -> String {
         if self.service.is_empty() { DEPLOYMENTS.into() } else { service_url(&self.service) }
@@ -93,6 +100,12 @@ impl<'a> Form<'a> {
             Verb::Restart => {
                 ("Restart", "go", "A deployment replaces every instance, following the upgrade strategy.")
             }
+            Verb::Rollback if data.is_group => (
+                "Roll back",
+                "go",
+                "Deploys the previous revision that worked, with its images and read-only files. Data and migrations are \
+                 not undone.",
+            ),
             Verb::Rollback if data.version.is_empty() => (
                 "Roll back",
                 "go",
