@@ -19,15 +19,21 @@ pub(crate) fn blockers<'a>(desired: &'a Desired, change: &'a Change) -> impl Ite
 /// Only projects and sets have renames: Marathon's clients expect removals to come first.
 pub(crate) fn successors(old: &Spec, started: &[&Spec]) -> Vec<PathId> {
     let is_renamable = old.settings().project.is_some() || old.labels().contains_key(labels::SET);
-    let holds_agent = old.has_own_data()
+    let holds_agent = old.claims().next().is_some()
+        || old.mounts().any(|(_, it)| !it.read_only)
         || old.written_directories().next().is_some()
         || !old.settings().loopback_ports.is_empty()
         || old.ports().iter().any(|it| it.host_port != 0);
     if !is_renamable || holds_agent || old.instances() == 0 || old.ports().is_empty() {
         return Vec::new();
     }
-    let heirs = started.iter().filter(|it| it.role() == old.role() && !it.ports().is_empty());
-    heirs.filter(|it| !it.stops_first()).map(|it| it.id().clone()).collect()
+    let heirs = Vec::from_iter(started.iter().filter(|it| it.role() == old.role() && !it.ports().is_empty()));
+    // A volume may allow only one task.
+    if heirs.iter().flat_map(|it| it.mounts()).any(|(name, _)| old.mounts().any(|(own, _)| own == name)) {
+        return Vec::new();
+    }
+    // A service with data stops first only for its own earlier instances.
+    heirs.iter().filter(|it| it.has_own_data() || !it.stops_first()).map(|it| it.id().clone()).collect()
 }
 
 pub(crate) fn is_blocked(desired: &Desired, deployment: &Deployment, change: &Change) -> bool {
