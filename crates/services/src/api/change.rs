@@ -339,6 +339,8 @@ impl Call {
         // Marathon's clients expect a conflict.
         let corrects = self.segments().starts_with(&["proffer"]);
         let (guard, access) = (self.guard.clone(), self.access.clone());
+        // Admission has checked the locks, and a later write would have ended the revision. So any lock is an older one's.
+        let force = force || guard.is_some();
         let compute = move |view: &View, now: u64| {
             guard.iter().try_for_each(|it| it.check(view))?;
             // A dry run reports a lock together with the changes, instead of failing.
