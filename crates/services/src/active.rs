@@ -266,6 +266,7 @@ impl Active {
             jobs: jobs.client.clone(),
             identities: Arc::new(store::projects::Identities::load(&store).await?),
             locks: Arc::default(),
+            leases: Arc::default(),
             submitted: Arc::default(),
         };
         let steps = Box::pin(crate::api::projects::steps::run(services.clone()));

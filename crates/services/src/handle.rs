@@ -110,6 +110,7 @@ pub struct Services {
     pub(crate) jobs: crate::jobs::Client,
     pub(crate) identities: Arc<store::projects::Identities>,
     pub(crate) locks: Arc<crate::api::projects::Locks>,
+    pub(crate) leases: Arc<crate::api::projects::Leases>,
     /// Signals a new revision of a project.
     pub(crate) submitted: Arc<Notify>,
 }

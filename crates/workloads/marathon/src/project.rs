@@ -43,6 +43,8 @@ pub struct FileCopy {
     pub agent: u64,
     /// The content label of the definitions that need it; `None` if there are none.
     pub content: Option<String>,
+    /// Whether a deployed definition or an upload needs it, and not only a rollback.
+    pub is_busy: bool,
 }
 
 impl FileCopy {

@@ -5,7 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use proffer_marathon::project::FileCopy;
 use proffer_marathon::{ParsedLabels, PathId, Spec, Tree, labels};
 
-use crate::{Observed, Release};
+use crate::{Manifest, Observed, Release};
+
+/// The copies that clients are uploading to, each with its content label.
+pub type Uploads = BTreeMap<String, Option<String>>;
+
+impl Manifest {
+    pub fn copies(&self) -> Uploads {
+        let all = self.stages.iter().flat_map(|it| it.work.specs()).flat_map(|it| mounted(it.labels()));
+        all.map(|(name, content)| (name.clone(), content.cloned())).collect()
+    }
+}
 
 /// The copies that a definition mounts, each with its content label.
 pub(crate) fn mounted(labels: &ParsedLabels) -> impl Iterator<Item = (&String, Option<&String>)> {
@@ -34,7 +44,12 @@ impl Release {
 
 impl Observed<'_> {
     /// Orders the project's copies by their last use. `volumes` has the agent of each volume of its role.
-    pub fn copies(self, group: &PathId, mut volumes: BTreeMap<&str, u64>) -> Vec<FileCopy> {
+    pub fn copies(
+        self,
+        group: &PathId,
+        mut volumes: BTreeMap<&str, u64>,
+        uploads: &Uploads,
+    ) -> Vec<FileCopy> {
         volumes.retain(|name, _| FileCopy::stem(name).is_some_and(|(project, _)| project == group.safe()));
         let pending = self.projects.get(group).into_iter().flat_map(|it| it.pending());
         let earlier = self.desired.earlier_configurations().map(|it| &it.spec);
@@ -44,15 +59,15 @@ impl Observed<'_> {
         let released = (self.projects.releases(group).iter().rev())
             .flat_map(|it| it.copies().filter(|(name, _)| !it.overwritten.contains(*name)));
         let mut all = Vec::new();
-        for (name, content) in live.flat_map(|it| mounted(it.labels())).chain(released) {
-            let copy = |agent| FileCopy { volume: name.clone(), agent, content: content.cloned() };
+        let uploaded = uploads.iter().map(|(name, content)| (name, content.as_ref()));
+        let busy = live.flat_map(|it| mounted(it.labels())).chain(uploaded);
+        for ((name, content), is_busy) in busy.map(|it| (it, true)).chain(released.map(|it| (it, false))) {
+            let copy = |agent| FileCopy { volume: name.clone(), agent, content: content.cloned(), is_busy };
             all.extend(volumes.remove(name.as_str()).map(copy));
         }
-        all.extend(volumes.into_iter().map(|(name, agent)| FileCopy {
-            volume: name.into(),
-            agent,
-            content: None,
-        }));
+        let unused =
+            |(name, agent): (&str, u64)| FileCopy { volume: name.into(), agent, ..FileCopy::default() };
+        all.extend(volumes.into_iter().map(unused));
         all
     }
 }

@@ -20,6 +20,7 @@ mod state;
 mod tests;
 
 pub use bridges::bridge;
+pub use copies::Uploads;
 pub use manifest::{Manifest, Migration, Stage, Work};
 pub use members::{Assignment, Members};
 pub use orphans::Orphans;

@@ -106,9 +106,9 @@ pub fn plan(group: &PathId, observed: &Observed<'_>) -> Option<Step> {
             .or_else(|| secrets::plan(group, revision, observed.desired)),
         Some(_) if revision.generation != observed.generation => Some(fail(RESTORED.into())),
         Some(_) if let Some(set) = &revision.awaited_set => {
-            sets::await_turn(group, observed.projects.get(set).map(Arc::as_ref), observed)
+            sets::await_turn(group, observed.projects.get(set).map(Arc::as_ref))
         }
-        Some(stage) => advance(revision, stage, observed),
+        Some(stage) => advance(group, revision, stage, observed),
     };
     Some(Step { action: action?, group: group.clone(), revision: Arc::clone(revision) })
 }
@@ -117,7 +117,7 @@ pub(crate) fn fail(why: String) -> Action {
     Action::Record(Fact::Failed(why))
 }
 
-fn advance(revision: &Revision, stage: &Stage, observed: &Observed<'_>) -> Option<Action> {
+fn advance(group: &PathId, revision: &Revision, stage: &Stage, observed: &Observed<'_>) -> Option<Action> {
     if let Some(name) = revision.secrets.unpublished.keys().next() {
         return Some(Action::PublishSecret(name.clone()));
     }
@@ -136,7 +136,8 @@ fn advance(revision: &Revision, stage: &Stage, observed: &Observed<'_>) -> Optio
     if stage.suspend.iter().any(|id| desired.deployment_of(id).is_some()) {
         return None;
     }
-    let remove = Vec::from_iter(stage.remove.iter().filter(|id| tree.get(id).is_some()).cloned());
+    let remove = stage.remove.iter().chain(sets::handed_over(group, revision, observed));
+    let remove = Vec::from_iter(remove.filter(|id| tree.get(id).is_some()).cloned());
     match &stage.work {
         Work::Services(specs, _) => {
             // A standby of release 0.5 accepts writes without ending a set.
@@ -150,7 +151,7 @@ fn advance(revision: &Revision, stage: &Stage, observed: &Observed<'_>) -> Optio
             let changed = specs.iter().map(|it| it.id()).find(is_newer);
             Some(changed.map_or(Action::Deploy { remove }, |id| fail(format!("{id} was changed meanwhile"))))
         }
-        _ if !remove.is_empty() => Some(Action::Remove(remove)),
+        Work::Job(_) if !remove.is_empty() => Some(Action::Remove(remove)),
         Work::Job(job) => run(revision, job, observed),
         Work::Project(group) => revision.set.as_ref()?.await_project(group, observed),
         Work::Definitions(_) => Some(Action::StoreJobs),

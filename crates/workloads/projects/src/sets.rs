@@ -29,6 +29,8 @@ pub struct Set {
     pub services: Vec<Value>,
     /// Parents first.
     pub jobs: Vec<(Job, Vec<Schedule>)>,
+    /// The departed services whose ports a project takes, each with the stage of that project which removes it.
+    pub handovers: BTreeMap<PathId, usize>,
     /// The version of the tree when it was accepted.
     pub basis: Version,
 }
@@ -107,7 +109,7 @@ pub(crate) fn awaits_promotion<'a>(
 }
 
 /// Lets the project `group` begin once its set has reached it.
-pub(crate) fn await_turn(group: &PathId, set: Option<&Revision>, observed: &Observed<'_>) -> Option<Action> {
+pub(crate) fn await_turn(group: &PathId, set: Option<&Revision>) -> Option<Action> {
     let Some(stage) = set.and_then(Revision::stage) else {
         let why = set.and_then(|it| it.status.error.as_deref()).unwrap_or("its record is gone");
         // The set's author may work in other roles, which the project's readers do not see.
@@ -115,9 +117,24 @@ pub(crate) fn await_turn(group: &PathId, set: Option<&Revision>, observed: &Obse
         let cause = if is_one_team { format!(": {why}") } else { String::new() };
         return Some(fail(format!("its `proffer apply` has ended before this project{cause}")));
     };
-    let has_room = stage.remove.iter().all(|id| observed.desired.tree().get(id).is_none());
-    (has_room && matches!(&stage.work, Work::Project(own) if own == group))
-        .then_some(Action::Record(Fact::Opened))
+    matches!(&stage.work, Work::Project(own) if own == group).then_some(Action::Record(Fact::Opened))
+}
+
+/// The services of a set that the current stage of its project replaces. A write to one of them ends the set, and spares it.
+pub(crate) fn handed_over<'a>(
+    group: &PathId,
+    project: &Revision,
+    observed: &Observed<'a>,
+) -> Vec<&'a PathId> {
+    let own = (group.clone(), project.status.id);
+    let of = |revision: &'a Revision| {
+        let (set, stage) =
+            (revision.set.as_ref().filter(|it| it.projects.contains(&own))?, revision.stage()?);
+        let is_due = |id: &&PathId| set.handovers.get(*id) == Some(&project.status.done);
+        matches!(&stage.work, Work::Project(it) if it == group)
+            .then(|| Vec::from_iter(stage.remove.iter().filter(is_due)))
+    };
+    observed.projects.all().filter_map(|(_, it)| of(it)).flatten().collect()
 }
 
 /// Orders jobs so that each follows its parents. Those in a cycle come last.

@@ -179,6 +179,27 @@ async fn a_project_takes_the_port_of_a_service_that_has_left_its_set() {
     desk.write("d/blog/compose.yaml", &format!("services: {{app: {service}}}"));
     desk.says("proffer apply d --team eng --set shop", 2, "is used by /eng/web").await;
     assert_eq!(desk.ok("proffer -q network list").await, "");
+    let after = "depends_on: {migrate: {condition: service_completed_successfully}}";
+    let migration =
+        format!("services: {{app: {{{after}}}, migrate: {{image: '{}', command: 'false'}}}}", desk.image());
+    desk.write("d/blog/compose.override.yaml", &migration);
+    desk.says(APPLY, 1, "applying them again continues").await;
+    desk.ok("proffer exec eng/web -- true; rm d/blog/compose.override.yaml").await;
     desk.says(APPLY, 0, "/eng/other is pruned").await;
     desk.until(LIST, "/eng/blog/app\n").await;
+}
+
+#[tokio::test]
+async fn of_two_racing_sets_one_is_deployed_whole() {
+    let Some(desk) = Desk::start("of_two_racing_sets_one_is_deployed_whole", &[]).await else { return };
+    let race = "for it in x y; do (proffer apply $it --set shop --prune >&2 && echo $it) & done; wait";
+    for round in 0..4 {
+        for name in ["x", "y"] {
+            let variables = format!("env: {{V: {name}{round}}}\nlabels: {{PROFFER_MIN_HEALTHY: 1s}}");
+            desk.write(&format!("{name}/all.yaml"), &(app("eng/a", &variables) + &app("eng/b", &variables)));
+        }
+        let succeeded = desk.ok(race).await;
+        let running = desk.ok("for it in a b; do proffer exec eng/$it -- printenv V; done | uniq").await;
+        assert!(succeeded.lines().any(|it| running == format!("{it}{round}\n")), "{succeeded:?} {running:?}");
+    }
 }

@@ -187,10 +187,11 @@ async fn a_renamed_service_keeps_its_port_until_its_successor_works() {
     let rename = |name: &str, text: &str| {
         let check = json!({"test": "wget -qO- 127.0.0.1:8080", "interval": "1s"});
         let ports = [format!("{port}:8080")];
-        let service = json!({"image": desk.image(), "ports": ports, "environment": {"NAME": text}, "healthcheck": check, "stop_grace_period": "0s"});
+        let service = json!({"image": desk.image(), "ports": ports, "environment": {"NAME": text}, "healthcheck": check, "stop_grace_period": "0s", "volumes": ["./large:/large:ro"]});
         desk.write("compose.yaml", &json!({"services": {name: service}}).to_string());
     };
     let visit = format!("curl -sf 127.0.0.1:{port}");
+    desk.write("large", &"x".repeat(100_000));
     rename("web", "first");
     desk.ok(&add).await;
     desk.until(&visit, "first").await;
@@ -267,4 +268,24 @@ async fn uploaded_read_only_files_belong_to_their_revision() {
     desk.says(&roll_back, 6, "replaced its read-only files").await;
     desk.ok("proffer service rollback eng/shop --wait").await;
     assert_eq!(desk.ok(motto).await, "e\n");
+}
+
+#[tokio::test]
+async fn two_clients_never_upload_to_the_same_copy() {
+    let Some(desk) = Desk::start("two_clients_never_upload_to_the_same_copy", &[]).await else { return };
+    desk.push("exec sleep 3600");
+    // A client that has yet to upload its files.
+    let begin = |content: &str| {
+        let labels = json!({"com.docker.compose.project": "eng/shop", "PROFFER_CONTENT": content, "PROFFER_VOLUME:/motto": "eng_shop__copy.web.motto,ro"});
+        let app = json!({"id": "/eng/shop/web", "cmd": "true", "labels": labels});
+        let volumes = json!({"eng_shop__copy.web.motto": {"bytes": 1 << 23}});
+        let manifest = json!({"name": "eng/shop", "steps": [{"deploy": [app]}], "volumes": volumes, "has_uploads": true});
+        let url = format!("https://127.0.0.1:{}/proffer/v1/projects/eng/shop::deploy", desk.port);
+        format!("curl -sk -H \"Authorization: Bearer $(cat eng.token)\" --json '{manifest}' {url}")
+    };
+    desk.says(&begin("first"), 0, "created_volumes").await;
+    desk.says(&begin("second"), 0, "has begun meanwhile").await;
+    desk.release("1", "true", "");
+    desk.write("motto", &"x".repeat(100_000));
+    desk.says(ADD, 0, "eng_shop__copy2.web.motto gets local files").await;
 }

@@ -169,6 +169,7 @@ impl<'a> Admission<'a> {
     /// Fills in the plan. Returns the dry run, which has the state that was checked.
     pub(super) async fn check(&mut self) -> Result<Call, Fault> {
         let ProjectCall { call, group, role } = self.project;
+        self.check_copies()?;
         self.check_network().await?;
         Box::pin(self.check_secrets()).await?;
         let mut rehearsal = call.rehearsal(self.planned()?);
@@ -268,6 +269,22 @@ impl<'a> Admission<'a> {
         self.plan.replaced.extend(replaced.keys().map(PathId::to_string));
         self.removed.extend(replaced.into_keys());
         Ok(())
+    }
+
+    /// The client has chosen its copies from a survey, and another may have taken them since.
+    fn check_copies(&self) -> Result<(), Fault> {
+        let (ProjectCall { call, group, .. }, own) = (self.project, self.manifest.copies());
+        let (volumes, uploads) =
+            (own.keys().map(|name| (name.as_str(), 0)).collect(), call.services.leases.of(group));
+        let all =
+            steps::observe(&call.services, &call.services.view(), |it| it.copies(group, volumes, &uploads));
+        match all.iter().find(|it| self.restores.is_none() && it.is_busy && it.content != own[&it.volume]) {
+            Some(FileCopy { volume, .. }) => Err(Fault::conflict(
+                format!("another deployment of {group} has begun meanwhile, and has its files in {volume}"),
+                "run the command again if yours is the newer version",
+            )),
+            None => Ok(()),
+        }
     }
 
     async fn check_network(&mut self) -> Result<(), Fault> {
@@ -421,7 +438,12 @@ impl<'a> Admission<'a> {
         if self.restores.is_none() {
             let secrets = request.secrets.keys().cloned().collect();
             project.store_identity(Identity { name: request.name.clone(), secrets }).await?;
-            if request.volumes.keys().any(|name| FileCopy::stem(name).is_some()) {
+            let copies = self.manifest.copies();
+            if !request.has_uploads {
+                // The project's lock protects them until the revision does.
+                services.leases.end(project.group, &copies);
+            } else if !copies.is_empty() {
+                services.leases.grant(project.group, copies);
                 let (group, manifest) = (project.group.clone(), Arc::clone(&self.manifest));
                 services.change_projects(move |all, _, _| all.overwrite_copies(&group, &manifest)).await?;
             }

@@ -15,6 +15,7 @@ mod secrets;
 pub(super) mod sets;
 pub(crate) mod steps;
 mod storage;
+mod uploads;
 
 use proffer_client::volumes::Volume;
 use proffer_cluster::VolumeState;
@@ -27,6 +28,7 @@ use proffer_types::{Role, level};
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::locks::Locks;
+pub(crate) use self::uploads::Leases;
 use super::call::{Call, split_verb};
 use super::fault::{Fault, Reply, ok};
 use super::jobs::JobCall;
@@ -55,10 +57,10 @@ impl<'a> ProjectCall<'a> {
         let rollout = call.view.projects.get(group).map(|it| it.status.clone()).unwrap_or_default();
         let actual = observe(call).await?.0;
         let volumes = actual.cluster().volumes.values().filter(|it| it.state != VolumeState::Destroying);
-        let prefix = self.name("");
+        let (prefix, uploads) = (self.name(""), call.services.leases.of(group));
         let volumes = volumes.filter_map(|it| Some((it.name.strip_prefix(&prefix)?, it.agent.0))).collect();
         Ok(Survey {
-            copies: steps::observe(&call.services, &call.view, |it| it.copies(group, volumes)),
+            copies: steps::observe(&call.services, &call.view, |it| it.copies(group, volumes, &uploads)),
             identity: call.services.identities.get(group).await,
             denies_low_ports: !call.access.publishes_low_ports(),
             ended_rollout: rollout.id - u64::from(rollout.is_active()),

@@ -48,6 +48,9 @@ pub(in crate::api) async fn route(call: &Call) -> Reply {
     ok(&result?)
 }
 
+/// A stage of the set and, if that is a project, a stage of that project.
+type Position = (usize, usize);
+
 /// A set that is being admitted.
 struct Candidate<'a> {
     call: &'a Call,
@@ -55,8 +58,8 @@ struct Candidate<'a> {
     /// Each with the id above which an equal revision is joined.
     projects: Vec<(Admission<'a>, u64)>,
     document: Document,
-    /// The departed services whose ports or names a stage takes, each with that stage.
-    replaced: BTreeMap<PathId, usize>,
+    /// The departed services whose ports or names a stage takes, each with that position.
+    replaced: BTreeMap<PathId, Position>,
     plan: ApplyPlan,
 }
 
@@ -157,7 +160,7 @@ impl Candidate<'_> {
     }
 
     fn replaced_by(&self, stage: usize) -> impl Iterator<Item = &PathId> {
-        self.replaced.iter().filter(move |(_, own)| **own == stage).map(|(id, _)| id)
+        self.replaced.iter().filter(move |(_, own)| own.0 == stage).map(|(id, _)| id)
     }
 
     async fn check_jobs(&mut self, jobs: Vec<Value>) -> Result<(), Fault> {
@@ -180,19 +183,20 @@ impl Candidate<'_> {
         Ok(())
     }
 
-    /// The services after the first `stages` of the set, without those that they replace and those in `more`.
-    fn after<'a>(
+    /// The services just before `end`, without those that are replaced by then and those in `more`.
+    fn before<'a>(
         &'a self,
-        stages: usize,
+        end: Position,
         more: impl IntoIterator<Item = &'a PathId>,
     ) -> Result<Desired, Fault> {
         let Call { view, access, now, .. } = self.call;
         let mut document =
-            if stages > self.projects.len() { self.document.clone() } else { Document::default() };
+            if end > (self.projects.len(), 0) { self.document.clone() } else { Document::default() };
         let mut removed = BTreeSet::from_iter(more);
-        removed.extend(self.replaced.iter().filter(|(_, stage)| **stage < stages).map(|(id, _)| id));
-        for (project, _) in self.projects.iter().take(stages) {
-            document.services.extend(project.manifest.apps().map(|(_, it)| it.clone()));
+        removed.extend(self.replaced.iter().filter(|(_, at)| **at < end).map(|(id, _)| id));
+        for (index, (project, _)) in self.projects.iter().enumerate().take(end.0 + 1) {
+            let apps = project.manifest.apps().filter(|(stage, _)| (index, *stage) < end);
+            document.services.extend(apps.map(|(_, it)| it.clone()));
             removed.extend(&project.removed);
         }
         let target = change::target(view, *now, access, |draft| services::write(draft, document, removed))?;
@@ -234,12 +238,23 @@ impl Candidate<'_> {
         let all =
             self.plan.pruned.iter().filter_map(|id| services.get(id.as_str())).map(|it| it.id().clone());
         let mut candidates = Vec::from_iter(all);
-        for stage in 0..self.projects.len() + usize::from(!self.set.services.is_empty()) {
-            let found =
-                obstacles(&candidates, |removed| self.after(stage + 1, removed.iter().copied()).is_ok());
+        let of_projects = self.projects.iter().enumerate();
+        let mut positions = BTreeSet::from_iter(
+            of_projects.flat_map(|(index, (it, _))| it.manifest.apps().map(move |(stage, _)| (index, stage))),
+        );
+        positions.extend((!self.set.services.is_empty()).then_some((self.projects.len(), 0)));
+        for at in positions {
+            let found = obstacles(&candidates, |removed| {
+                self.before((at.0, at.1 + 1), removed.iter().copied()).is_ok()
+            });
             candidates.retain(|id| !found.contains(id));
-            self.replaced.extend(found.into_iter().map(|id| (id, stage)));
+            self.replaced.extend(found.into_iter().map(|id| (id, at)));
         }
+        // A service that moves to a later project serves until then.
+        for (project, _) in &mut self.projects {
+            project.plan.orphans.retain(|id| !self.replaced.contains_key(id.as_str()));
+        }
+        self.set.handovers.extend(self.replaced.iter().map(|(id, (_, stage))| (id.clone(), *stage)));
     }
 
     async fn check_services(&mut self) -> Result<(), Fault> {
@@ -256,7 +271,8 @@ impl Candidate<'_> {
             self.plan.services.extend(project.plan.preview.services.iter().cloned());
         }
         let (mut rehearsal, stage) = (self.rehearsal()?, self.projects.len());
-        rehearsal.view = Arc::new(View { desired: self.after(stage, [])?, ..View::clone(&self.call.view) });
+        rehearsal.view =
+            Arc::new(View { desired: self.before((stage, 0), [])?, ..View::clone(&self.call.view) });
         if !self.set.services.is_empty() {
             // Certificates are found in the body.
             rehearsal.incoming.request.body = json!(self.set.services).to_string().into();
@@ -325,7 +341,7 @@ impl Candidate<'_> {
             .cloned()
             .collect::<BTreeSet<_>>();
         let request = RolloutRequest {
-            remove: self.replaced.clone(),
+            remove: self.replaced.iter().map(|(id, (stage, _))| (id.clone(), *stage)).collect(),
             pull: call.flag("pull", false)?,
             ..RolloutRequest::default()
         };

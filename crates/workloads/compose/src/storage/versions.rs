@@ -35,7 +35,7 @@ fn choose(survey: &Survey, stem: (&str, &str), content: Option<&String>) -> Stri
     // The others were left behind when the service moved.
     let local = Vec::from_iter(own.iter().filter(|it| it.agent == own[0].agent));
     let same = local.iter().find(|it| it.content.as_ref() == content);
-    let spare = || local.last().filter(|it| it.content.is_none() || local.len() >= VERSIONS);
+    let spare = || local.last().filter(|it| !it.is_busy && (it.content.is_none() || local.len() >= VERSIONS));
     if let Some(existing) = same.or_else(spare) {
         return existing.volume.clone();
     }

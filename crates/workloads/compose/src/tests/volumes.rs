@@ -61,13 +61,14 @@ fn binary_files_are_uploaded_and_variables_become_secrets() {
 fn new_read_only_files_spare_the_copies_in_use() {
     let machine = || web("volumes: ['./img:/a:ro', './img:/b:ro']").file("img/a", b"\x89PNG");
     let own = machine().app("web")["labels"][CONTENT].as_str().map(str::to_owned);
-    let (other, unused) = (Some("other".to_owned()), None);
+    let (other, busy, unused) = (Some("other".to_owned()), Some("busy".to_owned()), None);
     for (existing, expected) in [
         (vec![("", 1, &own)], ""),
         (vec![("", 1, &other)], "2"),
         (vec![("2", 1, &other), ("3", 1, &own), ("", 1, &other)], "3"),
         (vec![("2", 1, &other), ("", 1, &unused)], ""),
         (vec![("", 1, &other), ("3", 1, &other), ("2", 1, &other)], "2"),
+        (vec![("", 1, &busy), ("3", 1, &busy), ("2", 1, &busy)], "4"),
         (vec![("3", 2, &other), ("2", 1, &own), ("", 1, &unused)], "4"),
     ] {
         let (mut machine, name) = (machine(), |number| format!("shop__copy{number}.web.img"));
@@ -75,6 +76,7 @@ fn new_read_only_files_spare_the_copies_in_use() {
             volume: name(number),
             agent,
             content: content.clone(),
+            is_busy: content == &busy,
         };
         machine.input.survey.copies = existing.into_iter().map(copy).collect();
         assert_eq!(

@@ -267,7 +267,11 @@ fn a_revision_knows_which_copies_of_its_files_are_intact() {
         model.settle();
     }
     let state = |model: &Model| {
-        let copies = model.observed().copies(&shop(), names.iter().map(|it| (it.as_str(), 0)).collect());
+        let copies = model.observed().copies(
+            &shop(),
+            names.iter().map(|it| (it.as_str(), 0)).collect(),
+            &Default::default(),
+        );
         let lost = model
             .projects
             .releases(&shop())

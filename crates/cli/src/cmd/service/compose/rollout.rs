@@ -160,7 +160,8 @@ impl<'a> Follower<'a> {
 
     /// Whether the cluster still has something to do.
     pub(in crate::cmd::service) async fn continues(&mut self) -> bool {
-        _ = self.poll().await;
+        // A set learns of its project's failure a moment after its client.
+        _ = timeout(Duration::from_secs(2), self.until(|_| false)).await;
         self.status.is_active() || !self.status.to_prune.is_empty()
     }
 
