@@ -55,7 +55,7 @@ pub(crate) async fn commit(
     for (group, revision) in new.1.changed_revisions(old.1) {
         let is_new =
             revision.is_some_and(|new| old.1.get(group).is_none_or(|it| it.status.id != new.status.id));
-        let is_set = new.1.get(group).or(old.1.get(group)).is_some_and(|it| it.set.is_some());
+        let is_set = new.1.get(group).or_else(|| old.1.get(group)).is_some_and(|it| it.set.is_some());
         batch.set_all(team(group), [entry(if is_set { SET } else { ROLLOUT }, group, revision)], is_new)?;
     }
     for (group, releases) in new.1.changed_releases(old.1) {

@@ -86,7 +86,8 @@ pub(super) fn may_leave_copies(
     ProjectCall { call, group, .. }: ProjectCall<'_>,
     request: &DeployRequest,
 ) -> bool {
-    !call.is_dry_run() && !(request.secrets.is_empty() && call.view.projects.secret_copies(group).is_empty())
+    let has_secrets = !request.secrets.is_empty() || !call.view.projects.secret_copies(group).is_empty();
+    has_secrets && !call.is_dry_run()
 }
 
 /// Refuses a change that needs `force`.
