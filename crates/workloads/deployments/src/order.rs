@@ -24,7 +24,12 @@ pub(crate) fn successors(old: &Spec, started: &[&Spec]) -> Vec<PathId> {
         || old.written_directories().next().is_some()
         || !old.settings().loopback_ports.is_empty()
         || old.ports().iter().any(|it| it.host_port != 0);
-    if !is_renamable || holds_agent || old.instances() == 0 || old.ports().is_empty() {
+    // Storage forces this strategy. Without storage, it is the user's way to say that two versions must not overlap.
+    let strategy = old.upgrade_strategy();
+    let is_exclusive = !old.has_own_data()
+        && strategy.minimum_health_capacity.mul_ceil(old.instances().into()) == 0
+        && strategy.maximum_over_capacity.mul_ceil(old.instances().into()) == 0;
+    if !is_renamable || holds_agent || is_exclusive || old.instances() == 0 || old.ports().is_empty() {
         return Vec::new();
     }
     let heirs = Vec::from_iter(started.iter().filter(|it| it.role() == old.role() && !it.ports().is_empty()));

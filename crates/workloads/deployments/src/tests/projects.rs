@@ -169,3 +169,23 @@ fn a_renamed_service_serves_until_its_successor_works() {
     rename(&mut cluster, web("/new", "v2", json!({})));
     assert!(cluster.census() == "v2=1" && cluster.is_idle(), "{}", cluster.census());
 }
+
+#[test]
+fn a_renamed_service_whose_versions_must_not_overlap_stops_first() {
+    let strategy = json!({"minimumHealthCapacity": 0, "maximumOverCapacity": 0});
+    let labels = json!({labels::PROJECT: "shop"});
+    let mut cluster = Cluster::new(2, 4);
+    cluster.deploy(app(
+        "/old",
+        "v1",
+        1,
+        json!({"ports": [0], "labels": labels, "upgradeStrategy": strategy}),
+    ));
+    let edit = cluster.try_edit(true, |edit| {
+        edit.remove(&path("/old"));
+        edit.put(app("/other", "sick1", 1, json!({"ports": [0], "labels": labels})));
+    });
+    edit.unwrap();
+    cluster.wait(30_000);
+    assert_eq!(cluster.tasks_of("/old"), []);
+}
