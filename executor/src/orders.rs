@@ -159,6 +159,10 @@ impl Supervisor {
         let ends = pipes.as_ref().map(|pipes| pipes.each_ref().map(|(_, end)| end.as_fd()));
         ends.iter().flatten().for_each(|end| kept.own(end, kept.uid, kept.gid));
         let (isolation, null_in, null_out) = self.isolation(kept.linux);
+        let endless =
+            checked.open_stdin.then(endless_input).transpose().map_err(Unmade::io("make a pipe"))?;
+        endless.iter().for_each(|end| kept.own(end, kept.uid, kept.gid));
+        let stdin = endless.as_ref().map_or(null_in, AsFd::as_fd);
         heap::keep_out_of_children();
         let container = launcher::spawn(&launcher::Request {
             env: &checked.env,
@@ -191,7 +195,7 @@ impl Supervisor {
             ..launcher::Request::new(
                 &checked.argv,
                 isolation,
-                [null_in, ends.map_or(null_out, |[out, _]| out), ends.map_or(null_out, |[_, err]| err)],
+                [stdin, ends.map_or(null_out, |[out, _]| out), ends.map_or(null_out, |[_, err]| err)],
             )
         })?;
         let serial = self.next_serial();
@@ -333,4 +337,13 @@ fn given(thing: Option<&OwnedFd>, missing: &str) -> (String, Vec<OwnedFd>) {
         Some(Err(error)) => (error.to_string(), Vec::new()),
         None => (missing.to_owned(), Vec::new()),
     }
+}
+
+/// A pipe that is its own writer, so that a read blocks for ever.
+fn endless_input() -> std::io::Result<std::fs::File> {
+    let (reader, _writer) = std::io::pipe()?;
+    std::fs::File::options()
+        .read(true)
+        .write(true)
+        .open(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&reader)))
 }

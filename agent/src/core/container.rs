@@ -83,6 +83,8 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         unconfined: access.privileged,
         host_pids: access.host_pid,
         binds_low_ports: false,
+        docker_defaults: spec.options.docker_defaults,
+        allows_setuid: spec.options.docker_defaults && !spec.options.no_new_privileges,
     };
     let default_user = if privileges.has_capabilities() { "root" } else { order.framework_user.as_str() };
     ContainerSpec {

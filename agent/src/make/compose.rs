@@ -118,6 +118,10 @@ impl OfImage {
         in_root: Mounted,
     ) -> ContainerSpec {
         let said = |name: &str| order.spec.env.contains_key(name) || order.env.contains_key(name);
+        if order.spec.options.docker_defaults {
+            // Programs such as initdb choose their locale by these.
+            spec.env.retain(|(name, _)| said(name) || !["LANG", "TMPDIR"].contains(&name.as_str()));
+        }
         spec.env = environment(spec.env, &said, self.env.iter().cloned());
         spec.argv.clone_from(&self.argv);
         spec.container.no_init |= is_init_system(&self.argv);

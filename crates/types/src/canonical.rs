@@ -414,6 +414,10 @@ impl Canonical for TaskSpec {
         if !self.options.groups.is_empty() {
             (155u8, &self.options.groups).encode(out);
         }
+        let crate::record::RunOptions { docker_defaults, no_new_privileges, open_stdin, .. } = self.options;
+        if docker_defaults || no_new_privileges || open_stdin {
+            ((156u8, docker_defaults), (no_new_privileges, open_stdin)).encode(out);
+        }
     }
 }
 

@@ -23,7 +23,10 @@ const SETGID: Set = 1 << 6;
 const SETUID: Set = 1 << 7;
 const SETPCAP: Set = 1 << 8;
 pub(crate) const NET_BIND_SERVICE: Set = 1 << 10;
+const NET_RAW: Set = 1 << 13;
 const SYS_CHROOT: Set = 1 << 18;
+pub(crate) const SYS_ADMIN: Set = 1 << 21;
+const MKNOD: Set = 1 << 27;
 const AUDIT_WRITE: Set = 1 << 29;
 const SETFCAP: Set = 1 << 31;
 
@@ -43,10 +46,13 @@ pub(crate) const OF_ROOT: Set = CHOWN
     | AUDIT_WRITE
     | SETFCAP;
 
+/// Docker's set. The two others have no effect either, but a program whose file capabilities name one cannot start without it.
+pub(crate) const OF_DOCKER: Set = OF_ROOT | MKNOD | NET_RAW;
+
 /// What init needs of these: processes that have changed their user must still get its signals.
 pub(crate) const OF_INIT: Set = KILL;
 
-/// How a container's privileges differ from the default ones. Only `dropped` has an effect in a user namespace.
+/// How a container's privileges differ from the default ones. `added`, `unconfined` and `host_pids` rule out a user namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Privileges {
     /// Capabilities that the host's root has besides those of an image's root, 1 << number each. The default seccomp
@@ -60,6 +66,10 @@ pub struct Privileges {
     pub host_pids: bool,
     /// A user other than root has `NET_BIND_SERVICE`, as an ambient capability.
     pub binds_low_ports: bool,
+    /// Its users see each other's processes. With a root and a user namespace, root has Docker's capabilities.
+    pub docker_defaults: bool,
+    /// Set-user-id programs and file capabilities of its root take effect. Only with all that `docker_defaults` needs.
+    pub allows_setuid: bool,
 }
 
 impl Privileges {

@@ -52,7 +52,7 @@ pub(crate) unsafe fn run(plan: *mut Plan) -> ! {
     // SAFETY: getpid cannot fail.
     let is_pid_1 = unsafe { libc::getpid() } == 1;
     // SAFETY: as above.
-    let has_capabilities = unsafe { (*plan).capabilities } != capabilities::NONE;
+    let has_capabilities = unsafe { &*plan }.init_needs_capabilities();
     // SAFETY: as above; nothing writes to the plan meanwhile.
     if let Err((step, errno)) = set_up(unsafe { &*plan }) {
         report(status, Record { kind: RECORD_SETUP_FAILED, step: step as u32, value: errno });
@@ -282,7 +282,9 @@ fn set_up(plan: &Plan) -> Result<(), Failed> {
         step(Step::Keyring, sys::new_session_keyring())?;
     }
     drop_privileges(plan)?;
-    step(Step::NoNewPrivs, sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1))?;
+    if !plan.allows_setuid {
+        step(Step::NoNewPrivs, sys::prctl(libc::PR_SET_NO_NEW_PRIVS, 1))?;
+    }
     if plan.has_pid_namespace && plan.join >= 0 {
         // It ends with the container's init, which ends with its parent.
         return Ok(());
@@ -342,11 +344,11 @@ fn drop_privileges(plan: &Plan) -> Result<(), Failed> {
         let groups = unsafe { std::slice::from_raw_parts(plan.supplementary, plan.supplementary_count) };
         step(Step::Setgroups, sys::setgroups(groups))?;
         // Here, because entering a user namespace fills it.
-        step(Step::BoundingSet, capabilities::bound(plan.capabilities))?;
+        step(Step::BoundingSet, capabilities::bound(plan.bounding))?;
     }
     step(Step::Ambient, sys::ambient_clear())?;
     let binds_low_ports = plan.uid != 0 && plan.capabilities == capabilities::NET_BIND_SERVICE;
-    if binds_low_ports {
+    if binds_low_ports || plan.allows_setuid {
         step(Step::Capset, sys::prctl(libc::PR_SET_KEEPCAPS, 1))?;
     }
     if plan.privileged {
@@ -356,9 +358,10 @@ fn drop_privileges(plan: &Plan) -> Result<(), Failed> {
     // The inheritable set is emptied (CVE-2022-29162). What execve(2) gives user 0 is what it has here, for that is all
     // that the bounding set leaves and no_new_privs adds nothing.
     // So init keeps what it needs even if the task has dropped that.
-    let of_init =
-        if plan.capabilities == capabilities::NONE { capabilities::NONE } else { capabilities::OF_INIT };
-    step(Step::Capset, capabilities::limit_to(plan.capabilities | of_init))?;
+    let of_init = if plan.init_needs_capabilities() { capabilities::OF_INIT } else { capabilities::NONE };
+    // Without no_new_privs, installing a filter takes this one. It is not in the bounding set, so execve(2) drops it.
+    let for_filter = if plan.allows_setuid { capabilities::SYS_ADMIN } else { capabilities::NONE };
+    step(Step::Capset, capabilities::limit_to(plan.capabilities | of_init | for_filter))?;
     if binds_low_ports {
         step(Step::Capset, capabilities::pass_on_low_ports(plan.capabilities | of_init))?;
     }

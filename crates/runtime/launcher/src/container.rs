@@ -63,6 +63,7 @@ pub struct Container {
     root_capabilities: capabilities::Set,
     /// Whether /proc is masked as the host's user 0 needs it.
     admits_host_root: bool,
+    pub(crate) allows_setuid: bool,
     /// Whether it is in the empty AppArmor namespace.
     pub(crate) apparmor: bool,
     /// The stop signal, if the program is PID 1.
@@ -86,6 +87,7 @@ impl Container {
             linux: matches!(request.isolation, Isolation::Linux(_)),
             has_pid_namespace: request.has_pid_namespace(),
             root_capabilities: root_capabilities(request),
+            allows_setuid: request.allows_setuid(),
             apparmor: crate::apparmor::applies_to(request),
             admits_host_root: request.uid == 0 && request.user_namespace.is_none(),
             direct_signal: request.no_init.then(|| request.stop_signal.unwrap_or(libc::SIGTERM)),

@@ -42,17 +42,18 @@ pub struct DeviceNode {
 
 /// Makes a /dev with the harmless devices and `nodes`, as a detached mount for [`Request::dev`](crate::Request::dev). Of
 /// several entries with one path, the first is kept. `owner` is the user and group of `nodes`, as the host numbers them.
+/// It is read-only unless it has a `writer`, who owns the rest.
 pub fn device_tree(
     nodes: &[DeviceNode],
     links: &[RootLink],
     owner: (u32, u32),
-    writable: bool,
+    writer: Option<u32>,
 ) -> Result<OwnedFd, Error> {
     let at = |path: &Path| {
         let path = path.display().to_string();
         move |errno: Errno| Error::at(Step::MountDev, path, errno.raw_os_error())
     };
-    let dev = harmless().map_err(at(Path::new("/dev")))?;
+    let dev = harmless(writer.unwrap_or(0)).map_err(at(Path::new("/dev")))?;
     for node in nodes {
         let kind = if node.is_block { FileType::BlockDevice } else { FileType::CharacterDevice };
         // For all users, because root of an image may switch to another. No other container sees this file system.
@@ -67,13 +68,13 @@ pub fn device_tree(
     for link in links {
         create(&dev, &link.path, |dir, name| symlinkat(&link.target, dir, name)).map_err(at(&link.path))?;
     }
-    let read_only = if writable { 0 } else { libc::MOUNT_ATTR_RDONLY };
+    let read_only = if writer.is_some() { 0 } else { libc::MOUNT_ATTR_RDONLY };
     sys::mount_setattr(dev.as_raw_fd(), false, read_only, None)
         .map_err(|errno| Error::at(Step::MountDev, "/dev", errno))?;
     Ok(dev)
 }
 
-fn harmless() -> Result<OwnedFd, Errno> {
+fn harmless(owner: u32) -> Result<OwnedFd, Errno> {
     let tmpfs = fsopen(c"tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     fsconfig_set_string(&tmpfs, c"mode", c"755")?;
     fsconfig_set_string(&tmpfs, c"size", c"1m")?;
@@ -88,6 +89,10 @@ fn harmless() -> Result<OwnedFd, Errno> {
     }
     for name in DIRS {
         make_dir(&dev, OsStr::new(name))?;
+    }
+    let (uid, gid) = (Some(Uid::from_raw(owner)), Some(Gid::from_raw(owner)));
+    for name in NODES.iter().map(|(name, ..)| *name).chain(["."]).filter(|_| owner != 0) {
+        chownat(&dev, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW)?;
     }
     Ok(dev)
 }

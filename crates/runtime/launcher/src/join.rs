@@ -43,6 +43,8 @@ pub fn join(container: &Container, request: &Request<'_>, call: Option<Call<'_>>
     let parent = own_pidfd.as_ref().map(AsRawFd::as_raw_fd);
     // Never more than a launch as this user would get.
     let capabilities = if request.uid == 0 { container.root_capabilities() } else { capabilities::NONE };
+    // A call executes no program, and so would keep the capability that installing its filter takes.
+    let allows_setuid = container.allows_setuid && request.user_namespace.is_some() && call.is_none();
     let extra = Extra {
         status,
         parent,
@@ -50,6 +52,7 @@ pub fn join(container: &Container, request: &Request<'_>, call: Option<Call<'_>>
         join,
         call,
         capabilities,
+        setuid_gains: allows_setuid.then(|| container.root_capabilities()),
         apparmor: container.apparmor,
         ..Extra::default()
     };

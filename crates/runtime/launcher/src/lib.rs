@@ -24,7 +24,7 @@
 //! | CVE-2021-30465, CVE-2024-45310 | mounts are moved by descriptor, onto directories that no task can change: `view.rs`, `root/volumes.rs`, `graft.rs` |
 //! | CVE-2018-15664, CVE-2019-14271 | the links of an image are followed within it, one name at a time, before anything runs: `root/place.rs` |
 //! | CVE-2021-43784 | no message to parse: the child reads a copy of its parent's memory: `request.rs` |
-//! | CVE-2022-29162 | no capability is inheritable except by `binds_low_ports`, and no_new_privs is set: `child.rs` |
+//! | CVE-2022-29162 | no capability is inheritable except by `binds_low_ports`, and no_new_privs is set except by `allows_setuid`: `child.rs` |
 //! | CVE-2022-0492, CVE-2023-25809 | a cgroup namespace; of cgroup file systems only its own groups, read-only: `view.rs`, `cgroups.rs` |
 //! | CVE-2022-0185, CVE-2022-0847 and other kernel vulnerabilities | seccomp filters and user namespaces: `seccomp`, `user_namespace.rs` |
 //! | CVE-2024-21626 | descriptors are closed before the working directory is entered, which must lie inside the container: `payload.rs` |

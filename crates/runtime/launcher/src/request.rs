@@ -223,6 +223,15 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// Whether its root user is like Docker's. That user must be nobody on the host.
+    pub(crate) fn has_docker_root(&self) -> bool {
+        self.privileges.docker_defaults && self.root.is_some() && self.user_namespace.is_some()
+    }
+
+    pub(crate) fn allows_setuid(&self) -> bool {
+        self.has_docker_root() && self.privileges.allows_setuid
+    }
+
     pub(crate) fn has_pid_namespace(&self) -> bool {
         matches!(self.isolation, Isolation::Linux(_)) && !self.privileges.host_pids
     }
@@ -265,6 +274,10 @@ pub(crate) struct Plan {
     pub(crate) has_pid_namespace: bool,
     /// Whether /proc and /sys are left without masks.
     pub(crate) unconfined: bool,
+    /// Whether /proc hides the processes of other users.
+    pub(crate) hides_processes: bool,
+    /// Whether it goes without `no_new_privs`. It then has a user namespace.
+    pub(crate) allows_setuid: bool,
     /// Whether it enters the empty AppArmor namespace.
     pub(crate) apparmor: bool,
     pub(crate) parent_pid: i32,
@@ -288,6 +301,8 @@ pub(crate) struct Plan {
     pub(crate) supplementary: *const u32,
     pub(crate) supplementary_count: usize,
     pub(crate) capabilities: capabilities::Set,
+    /// The most that a program can gain.
+    pub(crate) bounding: capabilities::Set,
     pub(crate) status: i32,
     pub(crate) template: i32,
     /// -1 for none, here and below.
@@ -344,6 +359,13 @@ pub(crate) struct Plan {
     pub(crate) init_pid: i32,
 }
 
+impl Plan {
+    /// Whether a process of the container can have another user than its init.
+    pub(crate) fn init_needs_capabilities(&self) -> bool {
+        self.capabilities != capabilities::NONE || self.allows_setuid
+    }
+}
+
 /// A plan and the memory it lives in.
 pub(crate) struct Prepared {
     /// Held for its mapping.
@@ -372,6 +394,8 @@ pub(crate) struct Extra<'a> {
     pub(crate) join: Option<i32>,
     pub(crate) call: Option<Call<'a>>,
     pub(crate) capabilities: capabilities::Set,
+    /// What a set-user-id program gains; `None` if such programs have no effect.
+    pub(crate) setuid_gains: Option<capabilities::Set>,
     pub(crate) apparmor: bool,
 }
 
@@ -476,6 +500,9 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         linux,
         has_pid_namespace: request.has_pid_namespace(),
         unconfined: request.privileges.unconfined,
+        hides_processes: request.has_pid_namespace()
+            && !(request.privileges.unconfined || request.privileges.docker_defaults),
+        allows_setuid: extra.setuid_gains.is_some(),
         apparmor: extra.apparmor,
         // SAFETY: getpid cannot fail.
         parent_pid: unsafe { libc::getpid() },
@@ -492,6 +519,7 @@ pub(crate) fn prepare(request: &Request<'_>, extra: &Extra<'_>) -> Result<Prepar
         supplementary: arena.copy(request.groups),
         supplementary_count: request.groups.len(),
         capabilities: extra.capabilities,
+        bounding: extra.setuid_gains.unwrap_or(extra.capabilities),
         status: extra.status,
         template,
         sandbox,

@@ -59,6 +59,7 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
             }
             _ => capabilities::NONE,
         },
+        setuid_gains: request.allows_setuid().then(|| root_capabilities(request)),
         ..Extra::default()
     };
     let prepared = prepare(request, &extra)?;
@@ -84,6 +85,7 @@ pub fn spawn(request: &Request<'_>) -> Result<Container, Error> {
 pub(crate) fn root_capabilities(request: &Request<'_>) -> capabilities::Set {
     let privileges = request.privileges;
     let set = match request.user_namespace {
+        Some(_) if request.has_docker_root() => capabilities::OF_DOCKER,
         Some(_) if request.root.is_some() => capabilities::OF_ROOT,
         None if privileges.unconfined => capabilities::permitted(),
         None if privileges.added != 0 => capabilities::OF_ROOT | privileges.added,

@@ -79,6 +79,19 @@ pub(crate) fn mount_setattr(
         propagation: libc::MS_PRIVATE,
         userns_fd: user_namespace.unwrap_or(0) as u64,
     };
+    change_mount(fd, recursive, &attr)
+}
+
+/// Clears `nosuid` on the mount behind `fd`, and on none below it.
+pub(crate) fn allow_setuid(fd: c_int) -> Result<(), Errno> {
+    change_mount(
+        fd,
+        false,
+        &MountAttr { attr_set: 0, attr_clr: libc::MOUNT_ATTR_NOSUID, propagation: 0, userns_fd: 0 },
+    )
+}
+
+fn change_mount(fd: c_int, recursive: bool, attr: &MountAttr) -> Result<(), Errno> {
     let flags = libc::AT_EMPTY_PATH | if recursive { libc::AT_RECURSIVE } else { 0 };
     // SAFETY: the path is a C string and `attr` is as long as said.
     let result = unsafe {
@@ -87,7 +100,7 @@ pub(crate) fn mount_setattr(
             fd,
             c"".as_ptr(),
             flags,
-            ptr::from_ref(&attr),
+            ptr::from_ref(attr),
             size_of::<MountAttr>(),
         )
     };

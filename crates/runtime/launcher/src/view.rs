@@ -48,7 +48,7 @@ pub(crate) fn enter(plan: &Plan) -> Result<(), Failed> {
     let quiet = libc::MS_NOSUID | libc::MS_NODEV | libc::MS_NOEXEC;
     // A new instance, mounted on a directory of the template, which no image or volume can have replaced
     // (CVE-2019-16884, CVE-2019-19921, CVE-2023-27561, CVE-2023-28642).
-    let hidden = (plan.has_pid_namespace && !plan.unconfined).then_some(c"hidepid=invisible");
+    let hidden = plan.hides_processes.then_some(c"hidepid=invisible");
     step(Step::MountProc, sys::mount(Some(c"proc"), c"/proc", Some(c"proc"), quiet, hidden))?;
     if !plan.unconfined {
         step(Step::MaskProc, mask_proc(plan))?;
@@ -95,7 +95,7 @@ pub(crate) fn enter(plan: &Plan) -> Result<(), Failed> {
         step(Step::MountCgroup, mounted)?;
     }
     if plan.root >= 0 {
-        enter_root(plan.root, plan.tmp >= 0)?;
+        enter_root(plan.root, plan.tmp >= 0, plan.allows_setuid)?;
     }
     // SAFETY: the array was copied with this length.
     graft::attach_all(unsafe { std::slice::from_raw_parts(plan.grafts, plan.graft_count) })
@@ -110,10 +110,14 @@ pub(crate) fn enter(plan: &Plan) -> Result<(), Failed> {
 /// roots that lie on each other, and only who may unmount in this namespace could uncover it. pivot_root(2) would remove
 /// it, but looks at every thread of the machine, with a lock that each fork takes, and would make launches slower on a
 /// node the more it runs.
-fn enter_root(root: RawFd, own_tmp: bool) -> Result<(), Failed> {
+fn enter_root(root: RawFd, own_tmp: bool, allows_setuid: bool) -> Result<(), Failed> {
     // Of what comes with an image, no device and no set-user-id bit counts.
     let harmless = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;
     step(Step::MountRoot, sys::mount_setattr(root, true, harmless, None))?;
+    if allows_setuid {
+        // Not in volumes. The kernel honours the bit only for an owner in the user namespace, and only in this mount namespace.
+        step(Step::MountRoot, sys::allow_setuid(root))?;
+    }
     // First of all, because the kernel mounts nothing in a detached mount (until Linux 6.15).
     step(Step::MountRoot, sys::move_mount(root, c"/"))?;
     let tmp = own_tmp.then_some(&bare::TMP);

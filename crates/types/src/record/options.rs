@@ -41,6 +41,9 @@ pub struct RunOptions {
     pub tolerated_failures: u32,
     pub network: Option<Box<super::NetworkOptions>>,
     pub groups: Vec<String>,
+    pub docker_defaults: bool,
+    pub no_new_privileges: bool,
+    pub open_stdin: bool,
 }
 
 /// `common.proto` documents the fields.
@@ -101,6 +104,10 @@ impl RunOptions {
             return Err("the architecture must be amd64 or arm64".into());
         }
         self.network.as_ref().map_or(Ok(()), |network| network.check())
+    }
+
+    pub(super) fn are_of_0_6(&self) -> bool {
+        self.docker_defaults || self.no_new_privileges || self.open_stdin
     }
 
     /// Whether the task must not run on an agent that ignores them.

@@ -139,6 +139,7 @@ impl TaskSpec {
     pub fn level(&self) -> u32 {
         let executor = self.executor.as_ref().map_or(level::FIRST, |executor| executor.spec.level());
         let own = match &self.container {
+            _ if self.options.are_of_0_6() => level::V0_6,
             _ if self.lifetime != Lifetime::Unknown => level::V0_5,
             _ if self.traffic != Traffic::default() || self.options != RunOptions::default() => level::V0_5,
             _ if self.has_need(features::NAMED_NETWORKS) || self.has_need(features::HOST_ACCESS) => {
@@ -244,6 +245,7 @@ impl TaskSpec {
             (self.max_completion_ms > 0, features::MAX_COMPLETION),
             (self.executor.is_some(), features::EXECUTOR),
             (self.options.are_required(), features::RUN_OPTIONS),
+            (self.options.are_of_0_6(), features::DOCKER_DEFAULTS),
         ]
         .into_iter()
         .filter_map(|(used, feature)| used.then_some(feature))

@@ -19,6 +19,9 @@ pub(super) fn run_options(
         tolerated_failures,
         network,
         groups,
+        docker_defaults,
+        no_new_privileges,
+        open_stdin,
     } = given.unwrap_or_default();
     let mount = |pb::MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }| MountOptions {
         subpath,
@@ -37,6 +40,9 @@ pub(super) fn run_options(
         tolerated_failures,
         network: network_options(network, at, problems)?,
         groups,
+        docker_defaults,
+        no_new_privileges,
+        open_stdin,
     };
     match options.check() {
         Ok(()) => Some(options),

@@ -41,25 +41,25 @@ pub(super) fn check(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> 
         let at = inside.item("files", i);
         let is_tmp = FilePath::new(&file.path) == FilePath::new("/tmp");
         refuse(at.field("path"), is_tmp.then(|| "/tmp is a directory; name a file in it".into()));
-        refuse(at.field("path"), place(given, &file.path));
+        refuse(at.field("path"), place(spec, &file.path));
         let highest = file.owner.map_or(0, |(uid, gid)| uid.max(gid));
         refuse(at.field("owner"), (has_user_namespace(given) && u64::from(highest) >= IDS).then(too_high));
     }
     for (i, volume) in given.volumes.iter().enumerate() {
         let at = inside.item("volumes", i);
-        refuse(at.field("path"), place(given, &volume.path));
+        refuse(at.field("path"), place(spec, &volume.path));
         if let VolumeSource::Image(name) = &volume.source {
             refuse(at.field("image"), image(name));
         }
     }
     for (i, mount) in given.persistent.iter().enumerate() {
-        refuse(inside.item("persistent", i).field("path"), place(given, &mount.path));
+        refuse(inside.item("persistent", i).field("path"), place(spec, &mount.path));
     }
     for (i, volume) in given.group_volumes.iter().enumerate() {
-        refuse(inside.item("group_volumes", i).field("path"), place(given, &volume.path));
+        refuse(inside.item("group_volumes", i).field("path"), place(spec, &volume.path));
     }
     for (i, secret) in given.secrets.iter().enumerate().filter(|(_, secret)| !secret.is_named()) {
-        refuse(inside.item("secrets", i).field("file"), place(given, &secret.file));
+        refuse(inside.item("secrets", i).field("file"), place(spec, &secret.file));
     }
     for (i, download) in given.downloads.iter().enumerate() {
         let at = inside.item("downloads", i);
@@ -109,8 +109,8 @@ fn long_name(path: &str) -> Option<String> {
 }
 
 /// Why no file or volume can be at `path`.
-fn place(given: &Container, path: &str) -> Option<String> {
-    let own = names(path);
+fn place(spec: &TaskSpec, path: &str) -> Option<String> {
+    let (given, own) = (&spec.container, names(path));
     if path.starts_with('/')
         && matches!(own[..], [] | ["mnt"] | ["proc" | "sys" | "dev", ..] | ["mnt", "proffer", ..])
     {
@@ -129,6 +129,9 @@ fn place(given: &Container, path: &str) -> Option<String> {
     let is_secret = given.secrets.iter().any(|secret| own == ["run", "secrets", secret.file.as_str()]);
     let secrets = (given.secrets.iter().any(SecretFile::is_named) && !is_secret).then_some(SECRETS_DIR);
     let in_memory = given.volumes.iter().filter(|volume| matches!(volume.source, VolumeSource::Memory(_)));
+    // The agents that know Docker's defaults create mount points in a writable one of an image's root.
+    let has_root = spec.options.docker_defaults && !given.image.is_empty();
+    let in_memory = in_memory.filter(|volume| !(has_root && volume.writable && volume.path.starts_with('/')));
     if let Some(empty) = in_memory.map(|volume| volume.path.as_str()).chain(secrets).find(is_under) {
         return Some(format!("{path:?} is in the volume {empty:?}, which has no mount point for it"));
     }

@@ -14,6 +14,9 @@ pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
         tolerated_failures,
         network,
         groups,
+        docker_defaults,
+        no_new_privileges,
+        open_stdin,
     } = (*options != RunOptions::default()).then(|| options.clone())?;
     let mount = |MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }| pb::MountOptions {
         subpath,
@@ -32,6 +35,9 @@ pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
         tolerated_failures,
         network: network.as_deref().map(network_options),
         groups,
+        docker_defaults,
+        no_new_privileges,
+        open_stdin,
     })
 }
 

@@ -46,7 +46,9 @@ pub(super) fn tree(
     ids: Option<u32>,
 ) -> Result<Option<OwnedFd>, Error> {
     let unconfined = spec.privileges.unconfined;
-    if nodes.is_empty() && !unconfined && !spec.devices.links.iter().any(is_in_dev) {
+    // Programs such as syslogd create sockets there.
+    let writer = if unconfined { Some(0) } else { ids.filter(|_| spec.privileges.docker_defaults) };
+    if nodes.is_empty() && writer.is_none() && !spec.devices.links.iter().any(is_in_dev) {
         return Ok(None);
     }
     let mut links: Vec<RootLink> =
@@ -57,7 +59,7 @@ pub(super) fn tree(
         copy(top, fs::metadata(top).map_err(failed)?.dev(), &mut nodes, &mut links);
     }
     let first = ids.unwrap_or(0);
-    let made = device_tree(&nodes, &links, (first + account.uid, first + account.gid), unconfined);
+    let made = device_tree(&nodes, &links, (first + account.uid, first + account.gid), writer);
     made.map(Some)
         .map_err(|error| Error::System { operation: "create the container's /dev", source: error.into() })
 }

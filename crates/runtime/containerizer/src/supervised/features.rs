@@ -12,6 +12,9 @@ use super::SANDBOX_INSIDE;
 use super::confine::not_contained;
 use crate::{ContainerSpec, Error, Isolation, Options};
 
+/// Docker passes on its own hard limit. Above this one, programs that close every possible descriptor take minutes.
+const DOCKER_OPEN_FILES: u64 = 1 << 20;
+
 /// Parts of the message to the supervisor.
 #[derive(Debug)]
 pub(super) struct Features {
@@ -28,7 +31,8 @@ pub(super) fn check(spec: &ContainerSpec, options: &Options, sandbox: &Path) -> 
         let usual = RlimitValue { soft: IMAGE_OPEN_FILES, hard: None };
         let files = rlimits.entry(Rlimit::Nofile).or_insert(usual);
         if *files == usual {
-            files.soft = files.soft.min(highest_limit(Rlimit::Nofile));
+            let wanted = if spec.options.docker_defaults { DOCKER_OPEN_FILES } else { files.soft };
+            files.soft = wanted.min(highest_limit(Rlimit::Nofile));
         }
     }
     let limits = rlimits.into_iter().map(|(kind, value)| limit(kind, value, spec));

@@ -23,7 +23,8 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
     // An image may name groups that no user namespace has.
     let groups =
         groups.chain(&spec.devices.groups).copied().filter(|gid| ids.is_none() || *gid < Users::RANGE);
-    let Privileges { added, dropped, unconfined, host_pids, binds_low_ports } = spec.privileges;
+    let Privileges { added, dropped, unconfined, host_pids, binds_low_ports, docker_defaults, allows_setuid } =
+        spec.privileges;
     let Supervision { max_completion_ms, kill_grace_ms, executor, terminal, .. } = spec.supervision;
     let own_address = match spec.container.network {
         Network::Host => spec.supervision.node_address,
@@ -74,7 +75,10 @@ pub(super) fn launch(parts: &Parts, options: &Options) -> pb::Launch {
             unconfined,
             host_pids,
             binds_low_ports,
+            docker_defaults,
+            allows_setuid,
         }),
+        open_stdin: spec.options.open_stdin,
     }
 }
 

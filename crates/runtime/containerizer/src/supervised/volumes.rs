@@ -11,8 +11,8 @@ use proffer_types::record::MountOptions;
 use proffer_types::text::hex;
 use proffer_types::{LaunchId, Role};
 use rustix::fs::{
-    CWD, Dir, Gid, Mode, OFlags, ResolveFlags, StatVfsMountFlags, Uid, fchown, fstat, fstatvfs, openat,
-    openat2,
+    AtFlags, CWD, Dir, Gid, Mode, OFlags, ResolveFlags, StatVfsMountFlags, Uid, chmodat, fchown, fstat,
+    fstatvfs, openat, openat2,
 };
 use rustix::io::Errno;
 
@@ -120,7 +120,12 @@ pub(super) fn mounts(
             }
             VolumeFiles::Sandbox(path) => {
                 let failed = path_error("container.volumes", &path.to_string_lossy());
-                RootSource::Shared(own.sandbox.provide(path, true).map_err(failed)?)
+                let dir = own.sandbox.provide(path, true).map_err(&failed)?;
+                if let Some(mode) = options.and_then(|it| it.mode).filter(|_| volume.writable) {
+                    chmodat(&dir, c".", Mode::from_raw_mode(mode & 0o1777), AtFlags::empty())
+                        .map_err(failed)?;
+                }
+                RootSource::Shared(dir)
             }
             VolumeFiles::Group(name) => RootSource::Shared(
                 group_volume(name, own).map_err(path_error("container.group_volumes", name))?,
@@ -222,7 +227,7 @@ fn group_volume(name: &str, own: &Own<'_>) -> Result<OwnedFd, Errno> {
         None => own.sandbox.provide(&Path::new(OWN_VOLUMES).join(name), true)?,
     };
     // Members may be of different users.
-    rustix::fs::chmodat(&dir, c".", Mode::from_raw_mode(0o777), rustix::fs::AtFlags::empty())?;
+    chmodat(&dir, c".", Mode::from_raw_mode(0o777), AtFlags::empty())?;
     Ok(dir)
 }
 
@@ -231,12 +236,12 @@ fn secret_mounts(secrets: &[Secret], own: &Own<'_>) -> Vec<RootMount> {
     let account = own.sandbox.account;
     // Root of an image may read them only after it has become another user, as PostgreSQL's does.
     let mode = if own.has_image && account.uid == 0 { 0o444 } else { 0o400 };
-    let file = |secret: &Secret| RootFile {
-        path: PathBuf::from(&secret.file),
-        bytes: secret.value.clone(),
-        mode,
-        uid: account.uid,
-        gid: account.gid,
+    let file = |secret: &Secret| {
+        let given = own.options.get(&*Path::new(SECRETS_DIR).join(&secret.file).to_string_lossy());
+        let owner = given.map(|it| (it.uid, it.gid)).filter(|owner| *owner != (0, 0));
+        let (uid, gid) = owner.unwrap_or((account.uid, account.gid));
+        let mode = given.and_then(|it| it.mode).unwrap_or(mode);
+        RootFile { path: PathBuf::from(&secret.file), bytes: secret.value.clone(), mode, uid, gid }
     };
     let mount = |target: &str, source| RootMount { target: target.into(), source, read_only: true };
     let (placed, named): (Vec<&Secret>, Vec<&Secret>) =

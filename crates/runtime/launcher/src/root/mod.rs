@@ -53,7 +53,7 @@ pub struct RootSpec {
     pub usual: Vec<RootFile>,
     /// Files of this launch, which need an `upper`.
     pub files: Vec<RootFile>,
-    /// What else is mounted in it, in this order.
+    /// What else is mounted in it. An outer mount comes before those inside it.
     pub mounts: Vec<RootMount>,
     /// Directories that are made if the layers have nothing at their paths.
     pub dirs: Vec<RootDir>,

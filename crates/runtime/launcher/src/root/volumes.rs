@@ -1,7 +1,7 @@
 //! What is mounted in a root besides its layers.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -48,8 +48,20 @@ pub(super) fn mount(
     let whole = |errno: Errno| Error::new(Step::RootMount, errno.raw_os_error());
     move_mount(&root, c"", CWD, PLACE, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).map_err(whole)?;
     let _attached = Attached;
-    for (mount, target) in mounts.into_iter().zip(targets) {
+    let mut mounts = Vec::from_iter(mounts.into_iter().zip(targets));
+    // Links, such as /var/run, change which mount lies inside which.
+    mounts.sort_by_key(|(_, target)| *target);
+    // The mounts around the current one, each with whether it is a tmpfs that is still ours alone.
+    let mut around: Vec<(&Path, bool)> = Vec::new();
+    for (mount, target) in mounts {
         let failed = at(Step::RootMount, &mount.target);
+        around.retain(|(outer, _)| target.starts_with(outer));
+        if around.last().is_some_and(|(_, is_tmpfs)| *is_tmpfs) {
+            end(&mount.source)
+                .and_then(|end| create_mount_point(&root, target, end, users))
+                .map_err(&failed)?;
+        }
+        around.push((target, matches!(mount.source, RootSource::Tmpfs { .. }) && !mount.read_only));
         let source = detached(mount.source, mount.read_only, users).map_err(&failed)?;
         // A volume that lies in another one finds there what a task may have made.
         let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
@@ -63,6 +75,22 @@ pub(super) fn mount(
         | OpenTreeFlags::AT_EMPTY_PATH
         | OpenTreeFlags::AT_RECURSIVE;
     open_tree(&root, c"", flags).map_err(whole)
+}
+
+/// The directories down to the tmpfs exist, so only that is written to.
+fn create_mount_point(
+    root: &OwnedFd,
+    target: &Path,
+    end: End,
+    users: Option<&UserNamespace>,
+) -> Result<(), Errno> {
+    let owner = users.map_or(0, |users| users.range().first);
+    let enter = |path| place::enter(root.as_fd(), &place::owned(place::follow(root.as_fd(), path)?, owner));
+    let Some((parent, name)) = target.parent().zip(target.file_name()).filter(|_| end == End::File) else {
+        return enter(target).map(drop);
+    };
+    let empty = RootFile { path: PathBuf::new(), bytes: Vec::new(), mode: 0o644, uid: 0, gid: 0 };
+    place::write(enter(parent)?.as_fd(), name, &empty, owner, owner)
 }
 
 struct Attached;

@@ -5,11 +5,11 @@
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::os::fd::AsFd;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::time::Instant;
 
 use proffer_launcher::{
-    Container, Event, RootMount, RootSource, RootSpec, Sandbox, Signalled, UserNamespace,
+    Container, Event, Privileges, RootMount, RootSource, RootSpec, Sandbox, Signalled, UserNamespace,
 };
 
 use crate::harness::*;
@@ -104,6 +104,70 @@ fn only_root_of_an_image_has_any() {
     let mut output = String::new();
     read.read_to_string(&mut output).expect("output");
     assert_eq!((output, events(&container)), (of_root, exited(0)));
+}
+
+#[test]
+fn a_setuid_program_makes_only_root_of_a_user_namespace() {
+    const OF_DOCKER: &str = "00000000a80425fb";
+    if !root() {
+        return;
+    }
+    let Some(namespace) = user_namespace() else { return };
+    let (images, volume) = (Images::new("setuid"), Sandboxed::new("setuid-volume", 0));
+    let layer = images.layer("setuid");
+    for program in [layer.join("as-root"), volume.dir.join("as-root")] {
+        copy_program("/usr/bin/grep", &program);
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o4755)).expect("chmod");
+    }
+    fs::set_permissions(&volume.dir, fs::Permissions::from_mode(0o755)).expect("chmod");
+    let spec = |users| {
+        let source = RootSource::Path(volume.fd.try_clone().expect("a descriptor"));
+        RootSpec {
+            mounts: vec![RootMount { target: "/volume".into(), source, read_only: true }],
+            ..images.spec(&[&layer], users)
+        }
+    };
+    let look = |program| [program, LOOK[1], LOOK[2]];
+    let docker =
+        Options { uid: 1000, user_namespace: Some(&namespace), privileges: as_in_docker(), ..linux() };
+    let (gained, unchanged, none) = (sets(OF_DOCKER, OF_DOCKER), sets(NONE, OF_DOCKER), sets(NONE, NONE));
+    for (program, options, expected) in [
+        ("/as-root", docker, &gained),
+        ("grep", docker, &unchanged),
+        ("grep", Options { uid: 0, ..docker }, &gained),
+        ("/volume/as-root", docker, &unchanged),
+        ("/as-root", Options { user_namespace: None, ..docker }, &none),
+        ("/as-root", Options { privileges: Privileges::default(), ..docker }, &none),
+        (
+            "/as-root",
+            Options { privileges: Privileges { allows_setuid: false, ..as_in_docker() }, ..docker },
+            &none,
+        ),
+        (
+            "/as-root",
+            Options { privileges: Privileges { dropped: u64::MAX, ..as_in_docker() }, ..docker },
+            &none,
+        ),
+    ] {
+        let case = format!("{program} as {} with {:?}", options.uid, options.privileges);
+        assert_eq!(
+            images.run(&look(program), spec(options.user_namespace), &options).output,
+            *expected,
+            "{case}"
+        );
+        let container = idle(&images, spec(options.user_namespace), &options);
+        assert_eq!(joined(&container, &look(program), &options), *expected, "joined: {case}");
+        // Init has given up the capability that the filter took.
+        let init = fs::read_to_string(format!("/proc/{}/status", container.pid())).expect("its status");
+        assert!(
+            [NONE, "0000000000000020"].iter().any(|it| init.contains(&format!("CapPrm:\t{it}"))),
+            "{case}: {init}"
+        );
+        assert!(
+            joined(&container, &["grep", "^Seccomp:", "/proc/self/status"], &options).ends_with("2\n"),
+            "{case}"
+        );
+    }
 }
 
 /// As images do that begin with `chown -R redis /data`, and then write there as that user.

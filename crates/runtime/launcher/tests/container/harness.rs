@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use proffer_launcher::seccomp::{Profile, Program};
 use proffer_launcher::{
-    Call, Container, EXECUTOR_PATH, Error, Event, IdRange, Isolation, Joined, Limit, Mount, Request, Sandbox,
-    Template, UserNamespace, WindowSize, join, kernel_file, spawn,
+    Call, Container, EXECUTOR_PATH, Error, Event, IdRange, Isolation, Joined, Limit, Mount, Privileges,
+    Request, Sandbox, Template, UserNamespace, WindowSize, join, kernel_file, spawn,
 };
 
 pub(crate) const NOBODY: u32 = 65534;
@@ -102,6 +102,7 @@ pub(crate) struct Options<'a> {
     pub(crate) root: Option<BorrowedFd<'a>>,
     pub(crate) network: Option<BorrowedFd<'a>>,
     pub(crate) stop_signal: Option<i32>,
+    pub(crate) privileges: Privileges,
     /// One more than the usual.
     pub(crate) env: &'a str,
 }
@@ -127,6 +128,7 @@ impl Default for Options<'_> {
             root: None,
             network: None,
             stop_signal: None,
+            privileges: Privileges::default(),
             env: "ONLY=this",
         }
     }
@@ -165,6 +167,7 @@ fn request<T>(
         root: options.root,
         network: options.network,
         stop_signal: options.stop_signal,
+        privileges: options.privileges,
         cgroup_dir: options.cgroup_dir,
         cgroup_procs: options.cgroup_procs,
         ..Request::new(&argv, options.isolation, [stdin, write.as_fd(), write.as_fd()])
@@ -332,6 +335,10 @@ pub(crate) fn said(output: &str) -> String {
 
 pub(crate) fn linux() -> Options<'static> {
     Options { isolation: Isolation::Linux(template()), ..Options::default() }
+}
+
+pub(crate) fn as_in_docker() -> Privileges {
+    Privileges { docker_defaults: true, allows_setuid: true, ..Privileges::default() }
 }
 
 pub(crate) fn exited(code: i32) -> Vec<Event> {

@@ -286,7 +286,8 @@ fn no_attempt_gets_out_of_an_image() {
     both(|who, user_namespace| {
         let users = [(NOBODY, true), (0, false), (0, true)];
         let users = users.into_iter().flat_map(|user| [(user, &[][..]), (user, &bare)]);
-        for ((uid, writable), seccomp) in users {
+        let users = users.flat_map(|it| [(it, Default::default()), (it, as_in_docker())]);
+        for (((uid, writable), seccomp), privileges) in users {
             // User 0 may write to its own root. So it gets one that it cannot write to, as on the host's files, or the canary as
             // a volume.
             let make_root = || {
@@ -302,6 +303,7 @@ fn no_attempt_gets_out_of_an_image() {
                 uid,
                 user_namespace,
                 seccomp,
+                privileges,
                 mounts: &mounts,
                 network: Some(network.as_fd()),
                 ..linux()
@@ -309,7 +311,8 @@ fn no_attempt_gets_out_of_an_image() {
             let ran = probes.run("escape /canary/canary", &Options { root: Some(root.as_fd()), ..options });
             let lines = ran.output.lines().collect::<Vec<_>>();
             let others = lines.iter().filter(|line| !is_refused(line)).collect::<Vec<_>>();
-            let who = format!("{who} {uid}, writable {writable}, filter {}", seccomp.is_empty());
+            let who =
+                format!("{who} {uid}, writable {writable}, filter {}, {privileges:?}", seccomp.is_empty());
             eprintln!("{who}:\n{}", ran.output);
             assert!(others.is_empty() && lines.len() == ATTEMPTS.len(), "{who}: {others:#?} of {lines:#?}");
             assert_eq!(fs::read_to_string(&canary).expect("the canary"), song, "{who}");
