@@ -9,7 +9,7 @@ use proffer_types::container::{Rlimit, RlimitValue, Volume, VolumeSource};
 use crate::invalid::quote;
 use crate::{Docker, Parameter};
 
-const SUPPORTED: &str = "entrypoint, env, label, hostname, user, group-add, workdir, ulimit, memory-swap, stop-signal, pids-limit, cpuset-cpus, volume, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, dns, dns-search, dns-option, sysctl and platform";
+const SUPPORTED: &str = "entrypoint, env, label, hostname, user, group-add, workdir, ulimit, memory-swap, stop-signal, pids-limit, cpuset-cpus, volume, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, dns, dns-search, dns-option, sysctl, platform, tty, interactive, security-opt, docker-defaults and file-mode";
 const SIGNALS: [(&str, u32); 9] = [
     ("HUP", 1),
     ("INT", 2),
@@ -77,6 +77,16 @@ pub struct DockerOptions {
     pub sysctls: Vec<(String, String)>,
     /// The CPU architecture of `platform`.
     pub architecture: Option<&'static str>,
+    /// `tty`.
+    pub tty: bool,
+    /// `interactive`.
+    pub interactive: bool,
+    /// `security-opt` is `no-new-privileges`.
+    pub no_new_privileges: bool,
+    /// `docker-defaults`, which `docker run` has no need for.
+    pub docker_defaults: bool,
+    /// `file-mode`, which it lacks too: the mode and the owner of a configuration file, a secret or a directory of the sandbox.
+    pub file_modes: Vec<Tmpfs>,
 }
 
 /// A directory in memory.
@@ -164,6 +174,8 @@ impl DockerOptions {
     pub fn add(&mut self, Parameter { key, value }: &Parameter) -> Result<(), String> {
         let expected = |form: &str| format!("got {} for {key}, expected {form}", quote(value));
         let pair = value.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let flag =
+            || if value.is_empty() { Ok(true) } else { value.parse().map_err(|_| expected("true or false")) };
         match key.as_str() {
             "env" => self
                 .env
@@ -199,8 +211,26 @@ impl DockerOptions {
             "device" => self.devices.push(value.clone()),
             "cap-add" => self.cap_add.push(value.clone()),
             "cap-drop" => self.cap_drop.push(value.clone()),
-            "read-only" => {
-                self.read_only = value.is_empty() || value.parse().map_err(|_| expected("true or false"))?
+            "read-only" => self.read_only = flag()?,
+            "tty" => self.tty = flag()?,
+            "interactive" => self.interactive = flag()?,
+            "docker-defaults" => self.docker_defaults = flag()?,
+            "security-opt"
+                if matches!(
+                    value.as_str(),
+                    "no-new-privileges" | "no-new-privileges:true" | "no-new-privileges=true"
+                ) =>
+            {
+                self.no_new_privileges = true;
+            }
+            "security-opt" => return Err(expected("no-new-privileges")),
+            "file-mode" => {
+                let parsed = value.rsplit_once(':').and_then(|(path, options)| tmpfs_at(path, options));
+                let is_plain = |it: &Tmpfs| {
+                    it.mode.is_some_and(|mode| mode <= 0o1777) && it.bytes.is_none() && !it.noexec
+                };
+                self.file_modes
+                    .push(parsed.filter(is_plain).ok_or_else(|| expected("/PATH:mode=640,uid=0,gid=0"))?);
             }
             "add-host" => {
                 let (name, address) = value.split_once(['=', ':']).ok_or_else(|| expected("NAME:ADDRESS"))?;
@@ -273,6 +303,10 @@ fn signal(text: &str) -> Option<u32> {
 
 fn tmpfs(text: &str) -> Option<Tmpfs> {
     let (path, options) = text.split_once(':').unwrap_or((text, ""));
+    tmpfs_at(path, options)
+}
+
+fn tmpfs_at(path: &str, options: &str) -> Option<Tmpfs> {
     let mut tmpfs = Tmpfs { path: path.into(), ..Tmpfs::default() };
     for option in options.split(',') {
         match option.split_once('=') {

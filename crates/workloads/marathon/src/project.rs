@@ -31,6 +31,8 @@ pub struct Survey {
     pub identity: Option<Identity>,
     /// The volumes with its read-only files, the most recently used first.
     pub copies: Vec<FileCopy>,
+    /// Whether the cluster gives new services the defaults of release 0.5.
+    pub has_0_5_defaults: bool,
 }
 
 /// A volume with one version of a read-only local path. A path has several, so that an upload spares the versions in use.
@@ -64,6 +66,20 @@ pub struct Identity {
     pub name: String,
     /// The secrets that it has stored.
     pub secrets: BTreeSet<String>,
+    /// The volumes that its last manifest has asked for.
+    pub volumes: BTreeSet<String>,
+    /// Those that it has only mounted.
+    pub external: BTreeSet<String>,
+}
+
+/// What removing a project with its volumes does to each. The names are with their role.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Disposal {
+    /// Those that are deleted.
+    pub deleted: BTreeSet<String>,
+    /// The others, each with the reason.
+    pub kept: BTreeMap<String, String>,
 }
 
 /// What an image declares.

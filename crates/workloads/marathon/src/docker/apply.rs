@@ -37,6 +37,25 @@ impl DockerOptions {
         let TaskSpec { container, options, .. } = task;
         options.groups = self.groups;
         options.read_only_root = self.read_only;
+        options.docker_defaults = self.docker_defaults;
+        // Without Docker's defaults it holds anyway, also on older agents.
+        options.no_new_privileges = self.docker_defaults && self.no_new_privileges;
+        options.open_stdin = self.interactive && !self.tty;
+        container.terminal |= self.tty;
+        if !self.docker_defaults && !self.file_modes.is_empty() {
+            return Err("file-mode: needs docker-defaults; add that parameter".into());
+        }
+        for Tmpfs { path, mode, uid, gid, .. } in self.file_modes {
+            match container.files.iter_mut().find(|file| file.path == path) {
+                Some(file) => {
+                    (file.mode, file.owner) =
+                        (mode.unwrap_or(file.mode), Some((uid, gid)).filter(|it| *it != (0, 0)))
+                }
+                None => drop(
+                    options.mounts.insert(path, MountOptions { mode, uid, gid, ..MountOptions::default() }),
+                ),
+            }
+        }
         options.extra_hosts = self.extra_hosts;
         options.sysctls.extend(self.sysctls);
         options.architecture = self.architecture.unwrap_or_default().into();
