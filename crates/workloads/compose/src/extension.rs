@@ -10,9 +10,9 @@ use proffer_types::settings::parse_secret;
 use serde_json::Value;
 
 use crate::field::{Field, quote, scalar, short};
-use crate::keys;
 use crate::ports::{self, Published};
 use crate::project::Context;
+use crate::{defaults, keys};
 
 /// Neither an app nor a job has a field with one of these names.
 pub(crate) const FIELDS: [&str; 2] = ["autoscale", "routes"];
@@ -26,7 +26,9 @@ const PATH_BYTES_MAX: usize = 200;
 /// The fields of an app or a job in `x-proffer`. Warns of what was meant as a typed field: earlier releases accepted it.
 pub(crate) fn untyped(extension: &Field<'_>) -> Value {
     let mut others = serde_json::Map::new();
-    for (key, field) in extension.entries().into_iter().filter(|(key, _)| !FIELDS.contains(key)) {
+    for (key, field) in
+        extension.entries().into_iter().filter(|(key, _)| !FIELDS.contains(key) && *key != defaults::KEY)
+    {
         let meant = if key == "autoscaling" { Some("autoscale") } else { nearest(&short(key), &FIELDS) };
         if let Some(meant) = meant {
             field.warn(format!("is not a key of x-proffer, and is ignored; did you mean {meant}?"));

@@ -31,19 +31,17 @@ pub(crate) const SERVICE: Keys = Keys {
             ports expose networks network_mode container_name links volumes tmpfs configs secrets healthcheck \
             depends_on restart user working_dir hostname labels ulimits shm_size pids_limit stop_signal \
             stop_grace_period init cpuset cap_add cap_drop privileged devices gpus pid profiles extends security_opt \
-            read_only extra_hosts sysctls platform dns dns_opt dns_search ipc runtime group_add memswap_limit",
+            read_only extra_hosts sysctls platform dns dns_opt dns_search ipc runtime group_add memswap_limit \
+            stdin_open tty volumes_from label_file",
     ignored: &[
         ("logging", "the agent keeps the output for `proffer service logs`"),
-        ("stdin_open tty", "use `proffer service exec -it` for a terminal"),
         ("develop", "files are not watched"),
     ],
     refused: &[
         ("device_cgroup_rules", "remove it, and list the devices under devices"),
-        ("volumes_from", "mount the same named volume in both services"),
         ("isolation", "remove it, and use a Linux image for the agents' CPU architecture"),
         ("external_links", "use a name that DNS resolves, or a network alias"),
         ("domainname", "put the whole name into hostname"),
-        ("label_file", "list the labels under labels"),
         (
             "post_start pre_start pre_stop",
             "run the command in the entrypoint, or as a service that others wait for",
@@ -150,16 +148,15 @@ pub(crate) const TMPFS_OPTIONS: Keys = only("size mode");
 pub(crate) const VOLUME: Keys = Keys {
     known: "name driver external",
     ignored: &[("labels", "volumes have no labels")],
-    refused: &[("driver_opts", "remove it, or mount the storage on the agents and use its absolute path")],
+    refused: &[(
+        "driver_opts",
+        "mount the storage on the agents, and write `o: bind` and its path as `device`",
+    )],
 };
 pub(crate) const VOLUME_EXTENSION: Keys = only("size");
 
 /// A service's reference to a secret or a config.
-pub(crate) const GRANT: Keys = Keys {
-    known: "source target",
-    ignored: &[("uid gid mode", "the container's user can read the file")],
-    refused: &[],
-};
+pub(crate) const GRANT: Keys = only("source target uid gid mode");
 
 pub(crate) const SECRET: Keys = Keys {
     known: "name file environment external",

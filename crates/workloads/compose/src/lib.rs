@@ -4,6 +4,7 @@
 //! The result is then translated key by key. A refusal does not stop that, so one run reports all of them.
 
 mod command;
+mod defaults;
 mod dotenv;
 mod extension;
 mod field;
@@ -19,6 +20,7 @@ mod ports;
 mod project;
 mod resources;
 mod service;
+mod shorthands;
 mod storage;
 mod swarm;
 #[cfg(test)]
@@ -56,11 +58,24 @@ pub trait Host {
     /// Whether the path itself is a symbolic link.
     fn is_link(&self, path: &Path) -> bool;
 
+    /// Those of a file, if the host has any.
+    fn permissions(&self, _path: &Path) -> Option<Permissions> {
+        None
+    }
+
     /// A digest of the names, modes and contents at and below a path; `None` if nothing is there.
     ///
     /// # Errors
     /// Why it cannot be uploaded.
     fn fingerprint(&self, path: &Path) -> Result<Option<String>, String>;
+}
+
+/// A file's mode and owner. Owner and group 0 stand for the container's user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Permissions {
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
 }
 
 /// What a path names.

@@ -287,6 +287,9 @@ fn rebase(document: &mut Value, prefix: &Path) {
         for file in service.get_mut("env_file").and_then(Value::as_array_mut).into_iter().flatten() {
             change(if file.is_object() { file.get_mut("path") } else { Some(file) });
         }
+        for file in service.get_mut("label_file").and_then(Value::as_array_mut).into_iter().flatten() {
+            change(Some(file));
+        }
         for mount in service.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten() {
             if mount.as_str().is_some_and(|it| it.starts_with('.')) {
                 change(Some(mount));

@@ -49,7 +49,7 @@ pub(crate) fn normalize(service: &mut Value) {
         });
         *hosts = lines.collect();
     }
-    for key in ["env_file", "tmpfs", "dns", "dns_search"] {
+    for key in ["env_file", "label_file", "tmpfs", "dns", "dns_search"] {
         if let Some(one) = service.get_mut(key).filter(|value| value.is_string()) {
             *one = json!([one.take()]);
         }

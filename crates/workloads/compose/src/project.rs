@@ -104,6 +104,7 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
     let mut loader = Loader::new(&input.directory);
     let mut merged = loader.load(documents, &input.directory, &variables, 0)?;
     crate::image::inherit_health_checks(&mut merged, input);
+    crate::shorthands::expand(&mut merged, input, notes);
 
     let root = Field::root(&merged, notes);
     keys::PROJECT.check(&root);

@@ -3,6 +3,7 @@
 use proffer_types::record::RunOptions;
 use serde_json::{Value, json};
 
+use crate::defaults::Defaults;
 use crate::field::{Field, quote};
 use crate::keys;
 
@@ -130,8 +131,19 @@ impl Parameters {
         }
     }
 
-    pub(crate) fn of(service: &Field<'_>) -> Self {
+    /// Adds the flags whose keys release 0.5 has ignored.
+    fn add_terminal(&mut self, service: &Field<'_>, defaults: Defaults) {
+        for (key, flag) in [("tty", "tty"), ("stdin_open", "interactive")] {
+            let field = service.get(key);
+            if field.flag() == Some(true) && defaults.apply(&field, "is ignored") {
+                self.add(&field, flag, "true".into());
+            }
+        }
+    }
+
+    pub(crate) fn of(service: &Field<'_>, defaults: Defaults) -> Self {
         let mut parameters = Self::default();
+        parameters.add_terminal(service, defaults);
         for (key, flag) in [
             ("working_dir", "workdir"),
             ("hostname", "hostname"),
@@ -192,11 +204,11 @@ impl Parameters {
                 Err(why) => field.refuse(why, "remove it, or change the setting on the agents"),
             }
         }
-        parameters.add_host_access(service);
+        parameters.add_host_access(service, defaults);
         parameters
     }
 
-    fn add_host_access(&mut self, service: &Field<'_>) {
+    fn add_host_access(&mut self, service: &Field<'_>, defaults: Defaults) {
         for item in service.get("devices").items() {
             let text = if item.value.is_object() {
                 keys::DEVICE.check(&item);
@@ -224,18 +236,18 @@ impl Parameters {
             self.add(&item, "cap-drop", item.text().unwrap_or_default());
         }
         for item in service.get("security_opt").items() {
-            // Every container has no_new_privs, and none has an SELinux label or an AppArmor profile.
-            let is_met = |text: &str| {
-                matches!(
-                    text,
-                    "no-new-privileges" | "no-new-privileges:true" | "label:disable" | "apparmor:unconfined"
-                )
-            };
-            if !is_met(&item.text().unwrap_or_default().replace('=', ":")) {
-                item.refuse(
+            match item.text().unwrap_or_default().replace('=', ":").as_str() {
+                // Without Docker's defaults, it holds anyway.
+                "no-new-privileges" | "no-new-privileges:true" if defaults == Defaults::Docker => {
+                    self.add(&item, "security-opt", "no-new-privileges".into());
+                }
+                "no-new-privileges:false" if defaults == Defaults::Docker => {}
+                // No container has an SELinux label or an AppArmor profile.
+                "no-new-privileges" | "no-new-privileges:true" | "label:disable" | "apparmor:unconfined" => {}
+                _ => item.refuse(
                     "is not supported",
                     "remove it, or choose a seccomp profile in x-proffer.container.linuxInfo",
-                );
+                ),
             }
         }
         let ipc = service.get("ipc");

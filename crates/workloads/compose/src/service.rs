@@ -8,6 +8,7 @@ use proffer_types::canonical::digest;
 use proffer_types::text::hex;
 use serde_json::{Value, json};
 
+use crate::defaults::{self, Defaults};
 use crate::extension::{self, Typed};
 use crate::field::{Field, quote};
 use crate::merge::overlay;
@@ -47,7 +48,8 @@ impl Service<'_> {
     /// It is restarted when one of the digests in `followed` changes.
     pub(crate) fn app(&self, context: &mut Context<'_>, followed: &[&String]) -> Value {
         let (field, instances) = (self.field, self.instances());
-        let Task { fields: mut app, docker, volumes, mut labels } = self.task(context, false);
+        let defaults = Defaults::of(context, field, self.id, false);
+        let Task { fields: mut app, docker, volumes, mut labels } = self.task(context, defaults, false);
         if instances.is_none() {
             labels.insert(labels::PER_AGENT.into(), "true".into());
         }
@@ -94,6 +96,16 @@ impl Service<'_> {
             typed.routes(&mut published);
             ports::mappings(context, field, self.id, published, &mut labels)
         };
+        let is_sized =
+            [labels::AUTOSCALE, labels::PER_AGENT, labels::RESTART].iter().any(|it| labels.contains_key(*it));
+        if self.restart().is_none()
+            && instances == Some(1)
+            && !is_sized
+            && defaults.apply(field, "has no restart policy, and is restarted even after exit code 0")
+        {
+            labels.insert(labels::RESTART.into(), "on-failure".into());
+            context.root.get("services").warn("those without a restart policy stay stopped after exit code 0, as in Docker, but are restarted after a failure or a reboot");
+        }
         let deploy = field.get("deploy");
         let constraints = swarm::constraints(&deploy, false);
         let strategy = swarm::update(&deploy, instances.unwrap_or(1), &mut labels);
@@ -123,13 +135,15 @@ impl Service<'_> {
             "portDefinitions": is_on_host.then(|| json!([])),
         });
         overlay(&mut app, &own);
-        let app = self.finish(context, app, "", |app| Ok(parse_app(app, &PathId::root())?.1));
+        let mut app = self.finish(context, app, "", |app| Ok(parse_app(app, &PathId::root())?.1));
+        record(defaults, app.pointer_mut("/container/docker"));
         context.retained(field, self.id, &app).unwrap_or(app)
     }
 
     pub(crate) fn job(&self, context: &mut Context<'_>) -> Value {
         let field = self.field;
-        let Task { fields: mut run, docker, volumes, mut labels } = self.task(context, true);
+        let defaults = Defaults::of(context, field, self.id, true);
+        let Task { fields: mut run, docker, volumes, mut labels } = self.task(context, defaults, true);
         choose_versions(context, &mut labels);
         if self.instances() != Some(1) {
             field.refuse("is a job, which runs once", "remove its replicas, scale or deploy.mode");
@@ -154,7 +168,10 @@ impl Service<'_> {
             run["placement"]["constraints"] = constraints.into_iter().map(long).collect();
         }
         let job = json!({"id": job_id(self.id), "labels": labels, "run": run});
-        self.finish(context, job, "/run", |job| Ok(parse_job(job, None, &Zones::none())?.warnings))
+        let mut job =
+            self.finish(context, job, "/run", |job| Ok(parse_job(job, None, &Zones::none())?.warnings));
+        record(defaults, job.pointer_mut("/run/docker"));
+        job
     }
 
     /// Applies `x-proffer`, checks the result as the cluster will, and adds the network to the object at `pointer`.
@@ -238,7 +255,7 @@ impl Service<'_> {
         condition.or(policy).filter(|it| !it.is_empty())
     }
 
-    fn task(&self, context: &mut Context<'_>, is_job: bool) -> Task {
+    fn task(&self, context: &mut Context<'_>, defaults: Defaults, is_job: bool) -> Task {
         let field = self.field;
         keys::SERVICE.check(field);
         keys::DEPLOY.check(&field.get("deploy"));
@@ -247,11 +264,11 @@ impl Service<'_> {
                 .get("links")
                 .warn("only sets the order and the aliases: all services of a network reach each other");
         }
-        let mut parameters = Parameters::of(field);
+        let mut parameters = Parameters::of(field, defaults);
         context.warn_of_limits(field);
         let keeps_anonymous = !is_job && !is_stateless(field);
         let Storage { volumes, files, copied_dirs, mut created_dirs, secrets, mounts, content, .. } =
-            Storage::of(context, field, self.id, keeps_anonymous, &mut parameters);
+            Storage::of(context, field, self.id, (defaults, keeps_anonymous), &mut parameters);
         let mut args = command::arguments(&field.get("command")).unwrap_or_default();
         if let Some(entrypoint) = command::arguments(&field.get("entrypoint")) {
             let mut words = entrypoint.into_iter();
@@ -266,7 +283,7 @@ impl Service<'_> {
         }
         let mut fields = resources::amounts(field, is_job);
         let shared = json!({
-            "args": args, "user": field.get("user").text(), "env": environment(context, field), "secrets": secrets,
+            "args": args, "user": field.get("user").text().map(user), "env": environment(context, field), "secrets": secrets,
             "taskKillGracePeriodSeconds": field.get("stop_grace_period").seconds().unwrap_or(STOP_SECONDS),
         });
         overlay(&mut fields, &shared);
@@ -275,6 +292,7 @@ impl Service<'_> {
         let given =
             given.into_iter().flatten().map(|(key, value)| (key.into(), value.text().unwrap_or_default()));
         let mut labels = BTreeMap::from([(labels::PLAIN_ENV.to_owned(), "true".to_owned())]);
+        labels.extend(labels_in_files(context, field));
         labels.extend(given.chain(files.into_iter().map(|(path, text)| (labels::file(&path), text))));
         // A directory from release 0.4 has data, and the service must not start without it on another agent.
         if let Some(old) = context.deployed(self.id) {
@@ -302,6 +320,42 @@ impl Service<'_> {
         }
         Task { fields, docker, volumes, labels }
     }
+}
+
+/// Comes last, because `x-proffer` can replace the list of parameters.
+fn record(defaults: Defaults, docker: Option<&mut Value>) {
+    if let Some(Value::Object(docker)) = docker.filter(|_| defaults == Defaults::Docker)
+        && let Value::Array(all) = docker.entry("parameters").or_insert_with(|| json!([]))
+    {
+        all.push(defaults::parameter());
+    }
+}
+
+/// Unset variables leave a part of `UID:GID` empty. Docker then takes root, and the user's own group.
+fn user(text: String) -> String {
+    match text.split_once(':') {
+        Some(("", "")) => "0".into(),
+        Some(("", group)) => format!("0:{group}"),
+        Some((user, "")) => user.into(),
+        _ => text,
+    }
+}
+
+fn labels_in_files(context: &Context<'_>, service: &Field<'_>) -> Values {
+    let mut values = Values::new();
+    for item in service.get("label_file").items() {
+        let Some(path) = item.required("a path") else { continue };
+        match context.open(&item, &path) {
+            Some(Entry::File(bytes)) if context.variables.admits(&item.path, bytes.len()) => {
+                dotenv::read(&Source { name: path, bytes }, false, context.variables, &mut values);
+            }
+            Some(Entry::Missing | Entry::Directory(_)) => {
+                item.refuse(format!("there is no file {}", quote(&path)), "correct the path")
+            }
+            _ => {}
+        }
+    }
+    values
 }
 
 fn image(service: &Field<'_>) -> Value {

@@ -9,13 +9,15 @@ mod versions;
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use proffer_marathon::project::ImageFacts;
 use proffer_marathon::{Claim, PathId, VolumeMount, labels};
 use serde_json::{Value, json};
 
+use crate::defaults::Defaults;
 use crate::field::{Field, quote, scalar, short};
 use crate::project::Context;
 use crate::resources::Parameters;
-use crate::{INITIAL_VOLUME_BYTES, keys};
+use crate::{INITIAL_VOLUME_BYTES, Permissions, keys};
 pub(crate) use sources::Sources;
 pub(crate) use versions::choose_versions;
 
@@ -24,6 +26,9 @@ const ENTRIES_MAX: usize = 256;
 /// Options of the short syntax that need nothing here.
 const NEUTRAL: [&str; 10] =
     ["", "rw", "z", "Z", "cached", "delegated", "consistent", "nocopy", "private", "rprivate"];
+
+/// An image's `VOLUME` at one of these paths holds nothing that is worth tying a service to one agent.
+const SCRATCH: [&str; 4] = ["/tmp", "/var/tmp", "/run", "/var/run"];
 
 /// What a definition needs for a service's storage.
 #[derive(Default)]
@@ -41,6 +46,8 @@ pub(crate) struct Storage {
     pub(crate) mounts: BTreeMap<String, VolumeMount>,
     /// Digests of the secrets and uploaded files.
     pub(crate) content: Vec<String>,
+    /// By path in the container: those that differ from the agent's default.
+    permissions: BTreeMap<String, Permissions>,
     /// The directories in which no mount point is created, each with whether it starts empty.
     directories: Vec<(String, bool)>,
 }
@@ -97,15 +104,10 @@ fn entries<'a>(list: &Field<'a>) -> Vec<Field<'a>> {
 impl<'a> Mount<'a> {
     fn short(field: Field<'a>) -> Option<Self> {
         let text = field.required("SOURCE:/PATH")?;
-        let (source, path, options) = match Vec::from_iter(text.split(':'))[..] {
-            [path] => (None, path, ""),
-            [source, path] if !source.is_empty() => (Some(source), path, ""),
-            [source, path, options] if !source.is_empty() => (Some(source), path, options),
-            _ => {
-                let cause = format!("{} is not valid", quote(&text));
-                field.refuse(cause, "write SOURCE:/PATH or SOURCE:/PATH:ro, and check its variables");
-                return None;
-            }
+        let Some((source, path, options)) = split(&text) else {
+            let cause = format!("{} is not valid", quote(&text));
+            field.refuse(cause, "write SOURCE:/PATH or SOURCE:/PATH:ro, and check its variables");
+            return None;
         };
         let target = target(&field, path)?;
         for option in options.split(',').filter(|option| *option != "ro" && !NEUTRAL.contains(option)) {
@@ -113,7 +115,7 @@ impl<'a> Mount<'a> {
         }
         let kind = match source {
             None => Kind::Anonymous,
-            Some(source) if source.starts_with(['.', '/', '~']) => Kind::Bind(source.into()),
+            Some(source) if is_path(source) => Kind::Bind(source.into()),
             Some(name) => Kind::Named(name.into()),
         };
         Some(Self {
@@ -163,6 +165,42 @@ impl<'a> Mount<'a> {
     }
 }
 
+/// A mount in the long syntax; `None` if it is malformed, which is refused later.
+pub(crate) fn long_form(mount: &Value) -> Option<Value> {
+    let Some(text) = mount.as_str() else { return mount.is_object().then(|| mount.clone()) };
+    let (source, target, options) = split(text)?;
+    let has = |option| options.split(',').any(|it| it == option);
+    let kind = if source.is_some_and(is_path) { "bind" } else { "volume" };
+    Some(
+        json!({"type": kind, "source": source, "target": target, "read_only": has("ro"), "volume": {"nocopy": has("nocopy")}}),
+    )
+}
+
+/// The source, the target and the options of the short syntax.
+fn split(text: &str) -> Option<(Option<&str>, &str, &str)> {
+    match Vec::from_iter(text.split(':'))[..] {
+        [path] => Some((None, path, "")),
+        [source, path] if !source.is_empty() => Some((Some(source), path, "")),
+        [source, path, options] if !source.is_empty() => Some((Some(source), path, options)),
+        _ => None,
+    }
+}
+
+fn is_path(source: &str) -> bool {
+    source.starts_with(['.', '/', '~'])
+}
+
+/// A path at which a service with these mounts and this image has an anonymous volume.
+pub(crate) fn anonymous_path(mounts: &[Value], image: Option<&ImageFacts>) -> Option<String> {
+    let targets = || mounts.iter().filter_map(|it| Some((it["target"].as_str()?, it["source"].is_string())));
+    let is_covered = |path: &str| {
+        SCRATCH.contains(&path) || targets().any(|(outer, _)| Path::new(path).starts_with(outer))
+    };
+    let of_image =
+        image.into_iter().flat_map(|it| &it.volumes).map(String::as_str).find(|it| !is_covered(it));
+    targets().find(|(_, has_source)| !has_source).map(|(path, _)| path).or(of_image).map(Into::into)
+}
+
 /// A service's `volumes` by target: a later entry replaces an earlier one, and a directory sorts before what is in it.
 fn mounts<'a>(service: &Field<'a>) -> BTreeMap<String, Mount<'a>> {
     let parsed = entries(&service.get("volumes"))
@@ -198,7 +236,7 @@ impl Storage {
         context: &mut Context<'_>,
         service: &Field<'_>,
         id: &PathId,
-        keeps_anonymous: bool,
+        (defaults, keeps_anonymous): (Defaults, bool),
         parameters: &mut Parameters,
     ) -> Self {
         let (mut storage, mut mounts) = (Self::default(), mounts(service));
@@ -230,6 +268,20 @@ impl Storage {
             }
         };
         implied.retain(|path| !is_kept(path) || exists(path));
+        let mut scratch = Vec::new();
+        let is_tied = mounts.values().any(|it| !it.is_read_only && !matches!(it.kind, Kind::Tmpfs(_)));
+        for target in implied.iter().filter(|path| !mounts.contains_key(*path)) {
+            let (image, path) = (service.get("image"), short(target));
+            let ties = format!("has a VOLUME at {path}, which ties the service to one agent");
+            if SCRATCH.contains(&target.as_str())
+                && !exists(target)
+                && (!keeps_anonymous || defaults.apply(&image, &ties))
+            {
+                scratch.extend((defaults == Defaults::Docker).then(|| target.clone()));
+            } else if keeps_anonymous && !is_tied && defaults == Defaults::Docker {
+                image.warn(format!("{ties}; if it holds no data, list that path under tmpfs"));
+            }
+        }
         for target in implied {
             let field = service.get("image");
             mounts.entry(target.clone()).or_insert(Mount {
@@ -252,13 +304,13 @@ impl Storage {
                 Kind::Named(key) => {
                     storage.mounts.extend(context.sources.named(key, mount).map(|it| (target.clone(), it)))
                 }
-                Kind::Anonymous if keeps_anonymous => storage.add_volume(
+                Kind::Anonymous if keeps_anonymous && !scratch.contains(target) => storage.add_volume(
                     mount,
                     "persistent",
                     json!({"size": INITIAL_VOLUME_BYTES >> 20, "profileName": Claim::ANONYMOUS}),
                 ),
                 Kind::Anonymous => {
-                    if is_stateless(service) {
+                    if is_stateless(service) && !scratch.contains(target) {
                         field.warn(format!(
                             "{} is deleted with each instance, because this service cannot stay on one agent",
                             short(target)
@@ -270,6 +322,8 @@ impl Storage {
                     if is_covered || service.get("read_only").flag() == Some(true) {
                         storage.add_volume(mount, "hostPath", json!(format!("volume-{index}")));
                         storage.directories.push((target.clone(), true));
+                        let open = Permissions { mode: 0o1777, uid: 0, gid: 0 };
+                        storage.permissions.extend(scratch.contains(target).then(|| (target.clone(), open)));
                     }
                 }
                 Kind::Bind(source) => match local_path(context, source) {
@@ -280,6 +334,13 @@ impl Storage {
         }
         storage.add_configs(context, service);
         storage.add_secrets(context, service);
+        if !storage.permissions.is_empty()
+            && defaults.apply(service, "gets its read-only files and secrets without their modes and owners")
+        {
+            for (path, Permissions { mode, uid, gid }) in &storage.permissions {
+                parameters.add(service, "file-mode", format!("{path}:mode={mode:o},uid={uid},gid={gid}"));
+            }
+        }
         storage
     }
 

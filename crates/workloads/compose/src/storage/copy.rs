@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::Storage;
 use crate::field::{Field, quote};
 use crate::project::Context;
-use crate::{Entry, SecretValue};
+use crate::{Entry, Permissions, SecretValue};
 
 /// What the files of one task may hold together.
 const BYTES_MAX: usize = 64 << 10;
@@ -48,6 +48,8 @@ impl Storage {
             self.copied_dirs.push(target.to_owned());
         }
         for (source, target, text) in files {
+            let own = context.host.permissions(&source).and_then(|it| unusual(it, &text));
+            self.permissions.extend(own.map(|it| (target.clone(), it)));
             // Definitions are stored unencrypted.
             if (source.ends_with(".env") || context.private.contains(&source)) && !text.is_empty() {
                 let name = format!("file{}", super::sources::encode(context.directory, &source));
@@ -71,6 +73,16 @@ impl Storage {
         self.files.insert(target, text);
         true
     }
+}
+
+/// A file's permissions, unless the agent's default does as well. They leave out what only differs between two checkouts, which
+/// would restart the service: the umask's other write bits, and the owner of a file that everybody can read.
+fn unusual(Permissions { mode, uid, gid }: Permissions, text: &str) -> Option<Permissions> {
+    let (mode, is_public) = (mode & 0o755, mode & 0o044 == 0o044);
+    // A user namespace has no higher ids.
+    let (uid, gid) = if is_public || uid.max(gid) > u16::MAX.into() { (0, 0) } else { (uid, gid) };
+    let is_usual = is_public && (mode & 0o111 == 0 || text.starts_with("#!"));
+    (!is_usual).then_some(Permissions { mode, uid, gid })
 }
 
 /// The local path, the path in the container and the text of each file.

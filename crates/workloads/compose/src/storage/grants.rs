@@ -10,7 +10,7 @@ use serde_json::json;
 use super::{Storage, entries, resolve};
 use crate::field::{Field, quote};
 use crate::project::Context;
-use crate::{Entry, SecretValue, keys};
+use crate::{Entry, Permissions, SecretValue, keys};
 
 /// The largest value that the masters store.
 const SECRET_BYTES_MAX: usize = 64 << 10;
@@ -71,6 +71,23 @@ fn variable(context: &Context<'_>, field: &Field<'_>) -> Option<String> {
     value
 }
 
+/// What a reference states with `mode`, `uid` and `gid`.
+fn permissions(grant: &Field<'_>) -> Option<Permissions> {
+    let id =
+        |key| grant.get(key).parse("a number up to 65535", |text| text.parse::<u16>().ok()).map(u32::from);
+    // YAML has already read an unquoted 0440 as octal.
+    let radix = if grant.get("mode").value.is_string() { 8 } else { 10 };
+    let mode = grant.get("mode").parse("an octal mode such as 0440", |text| {
+        u32::from_str_radix(text.trim_start_matches("0o"), radix).ok().filter(|mode| *mode <= 0o777)
+    });
+    let (uid, gid) = (id("uid"), id("gid"));
+    mode.or(uid).or(gid).map(|_| Permissions {
+        mode: mode.unwrap_or(0o444),
+        uid: uid.unwrap_or(0),
+        gid: gid.unwrap_or(0),
+    })
+}
+
 impl Storage {
     pub(super) fn add_configs(&mut self, context: &mut Context<'_>, service: &Field<'_>) {
         for (target, Grant { field, declared, .. }) in grants(&context.root, service, "configs", "/") {
@@ -90,6 +107,7 @@ impl Storage {
                 Some((_, name)) => variable(context, &name),
                 None => None,
             };
+            self.permissions.extend(permissions(&field).map(|it| (target.clone(), it)));
             if let Some(text) = text {
                 self.add_file(&field, target, text);
             }
@@ -116,6 +134,7 @@ impl Storage {
                     source
                 }
             };
+            self.permissions.extend(permissions(&field).map(|it| (target.clone(), it)));
             self.add_secret(context, &field, &target, name, source);
         }
     }

@@ -70,6 +70,7 @@ impl Storage {
         for (root, volume) in inner {
             let below = joined(target, root.strip_prefix(path).unwrap_or(&root));
             self.files.retain(|file, _| !Path::new(file).starts_with(&below));
+            self.permissions.retain(|file, _| !Path::new(file).starts_with(&below));
             self.upload(context, mount, below, &root, (&root, volume));
         }
     }

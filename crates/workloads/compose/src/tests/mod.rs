@@ -1,3 +1,4 @@
+mod defaults;
 mod extension;
 mod input;
 mod loading;
@@ -13,7 +14,7 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::{Entry, Host, Input, Project, Refusals, Source, translate};
+use crate::{Entry, Host, Input, Permissions, Project, Refusals, Source, translate};
 
 /// A machine with a project in `/home/shop`.
 #[derive(Default)]
@@ -43,6 +44,10 @@ impl Host for Machine {
 
     fn is_link(&self, path: &Path) -> bool {
         self.links.iter().any(|link| path.ends_with(link))
+    }
+
+    fn permissions(&self, path: &Path) -> Option<Permissions> {
+        Some(Permissions { mode: if path.ends_with("id_rsa") { 0o600 } else { 0o664 }, uid: 1000, gid: 100 })
     }
 
     fn fingerprint(&self, path: &Path) -> Result<Option<String>, String> {

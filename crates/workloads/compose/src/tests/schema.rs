@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use crate::{extension, keys};
+use crate::{defaults, extension, keys};
 
 #[test]
 fn the_schema_describes_exactly_the_keys_that_are_parsed() {
     let schema: Value =
         serde_json::from_str(include_str!("../../../../../docs/compose.schema.json")).unwrap();
     for (name, parsed) in [
-        ("service", BTreeSet::from(extension::FIELDS)),
+        ("service", BTreeSet::from_iter(extension::FIELDS.into_iter().chain([defaults::KEY]))),
         ("route", keys::ROUTE.known().collect()),
         ("autoscale", keys::AUTOSCALE.known().collect()),
         ("volume", keys::VOLUME_EXTENSION.known().collect()),

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use proffer_compose::{Entry, FILE_BYTES_MAX, Host, Input, Project, Source};
+use proffer_compose::{Entry, FILE_BYTES_MAX, Host, Input, Permissions, Project, Source};
 use proffer_marathon::Problem;
 
 use crate::args::service::FileArgs;
@@ -64,6 +65,13 @@ impl Host for ThisMachine {
 
     fn is_link(&self, path: &Path) -> bool {
         path.is_symlink()
+    }
+
+    fn permissions(&self, path: &Path) -> Option<Permissions> {
+        let found = path.metadata().ok()?;
+        // Docker Desktop shows a Mac's files as those of the container's user.
+        let (uid, gid) = if cfg!(target_os = "macos") { (0, 0) } else { (found.uid(), found.gid()) };
+        Some(Permissions { mode: found.mode() & 0o777, uid, gid })
     }
 
     fn fingerprint(&self, path: &Path) -> Result<Option<String>, String> {

@@ -1,0 +1,112 @@
+//! Rewrites the keys that only stand for mounts: `volumes_from`, and volumes that are bound to a directory.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::Input;
+use crate::field::{Field, Notes, quote, scalar};
+use crate::storage::{anonymous_path, long_form};
+
+/// How many services one borrows from, also indirectly. This ends a cycle too.
+const LENDERS_MAX: usize = 8;
+
+pub(crate) fn expand(project: &mut Value, input: &Input, notes: &Notes) {
+    let root = Field::root(project, notes);
+    let (services, directories) = (root.get("services"), bound_directories(&root.get("volumes")));
+    let mut rewritten = Vec::new();
+    for (name, service) in
+        services.value.as_object().into_iter().flatten().map(|(name, _)| (name, services.get(name)))
+    {
+        let mut mounts = borrowed(&services, &service, input, &mut 0);
+        let own = service.value["volumes"].as_array().into_iter().flatten();
+        if service.get("volumes_from").is_set() || own.clone().any(|it| bind(it, &directories).is_some()) {
+            service.get("volumes").items();
+            // A later mount of a path replaces an earlier one.
+            mounts.extend(own.cloned());
+            let mounts = Vec::from_iter(mounts.into_iter().map(|it| bind(&it, &directories).unwrap_or(it)));
+            let lenders = Vec::from_iter(lenders(&service).into_iter().map(|(_, name, _)| name));
+            rewritten.push((name.clone(), mounts, lenders));
+        }
+    }
+    for (name, mounts, lenders) in rewritten {
+        let service = &mut project["services"][name];
+        service["volumes"] = mounts.into();
+        let needed = lenders.into_iter().map(|lender| (lender, json!({"condition": "service_started"})));
+        let mut all = Value::from_iter(needed);
+        crate::merge::merge(&mut all, service["depends_on"].take());
+        service["depends_on"] = all;
+    }
+}
+
+/// The volumes with `o: bind`, each with its directory.
+fn bound_directories(volumes: &Field<'_>) -> BTreeMap<String, String> {
+    let directory = |(name, volume): (&String, &Value)| {
+        let (options, driver) = (&volume["driver_opts"], volume["driver"].as_str().unwrap_or("local"));
+        let flags = Vec::from_iter(options["o"].as_str()?.split(','));
+        let is_plain = flags.iter().all(|it| matches!(*it, "bind" | "rbind" | "rw")) && flags != ["rw"];
+        (is_plain && driver == "local").then_some((name.clone(), scalar(&options["device"])?))
+    };
+    volumes.value.as_object().into_iter().flatten().filter_map(directory).collect()
+}
+
+/// The bind mount that a mount of such a volume stands for. As in Docker, its directory must exist.
+fn bind(mount: &Value, directories: &BTreeMap<String, String>) -> Option<Value> {
+    let mount = long_form(mount).filter(|it| it["type"] == "volume")?;
+    let directory = directories.get(mount["source"].as_str()?)?;
+    let source = mount["volume"]["subpath"]
+        .as_str()
+        .map_or_else(|| directory.clone(), |it| format!("{directory}/{it}"));
+    Some(json!({
+        "type": "bind", "source": source, "target": mount["target"], "read_only": mount["read_only"],
+        "bind": {"create_host_path": false},
+    }))
+}
+
+/// The entries of `volumes_from`, each with its service and whether it is read-only.
+fn lenders<'a>(service: &Field<'a>) -> Vec<(Field<'a>, String, bool)> {
+    let lender = |item: Field<'a>| {
+        let text = item.required("SERVICE or SERVICE:ro")?;
+        let (name, mode) = text.split_once(':').unwrap_or((&text, "rw"));
+        if !matches!(mode, "ro" | "rw") {
+            item.refuse("can only name a service of this project", "mount the same external volume instead");
+            return None;
+        }
+        Some((item, name.to_owned(), mode == "ro"))
+    };
+    service.get("volumes_from").items().into_iter().filter_map(lender).collect()
+}
+
+/// `visited` counts the lenders so far.
+fn borrowed(services: &Field<'_>, service: &Field<'_>, input: &Input, visited: &mut usize) -> Vec<Value> {
+    let mut all = Vec::new();
+    for (item, name, is_read_only) in lenders(service) {
+        *visited += 1;
+        if *visited > LENDERS_MAX {
+            item.refuse(
+                format!("forms a cycle, or leads to more than {LENDERS_MAX} services"),
+                "mount their volumes by name",
+            );
+            break;
+        }
+        let lender = services.get(&name);
+        let mut mounts = borrowed(services, &lender, input, visited);
+        mounts.extend(lender.value["volumes"].as_array().into_iter().flatten().filter_map(long_form));
+        mounts.retain(|it| it["type"] != "tmpfs");
+        if let Some(path) =
+            anonymous_path(&mounts, lender.value["image"].as_str().and_then(|it| input.images.get(it)))
+        {
+            item.refuse(
+                format!(
+                    "the anonymous volume at {} belongs to one instance of {}",
+                    quote(&path),
+                    quote(&name)
+                ),
+                "mount a named volume there",
+            );
+        }
+        mounts.iter_mut().filter(|_| is_read_only).for_each(|it| it["read_only"] = true.into());
+        all.extend(mounts);
+    }
+    all
+}
