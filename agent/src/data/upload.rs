@@ -33,9 +33,10 @@ pub(super) async fn receive(
     let merged = async {
         let name: VolumeName = first.name.parse().map_err(failed)?;
         let dir = volumes.locate(&name, ASK_LIMIT).await.map_err(failed)?;
-        let admin::UploadOptions { dry_run, overwrite, delete } = first.upload.unwrap_or_default();
+        let admin::UploadOptions { dry_run, overwrite, delete, checkout, prune } =
+            first.upload.unwrap_or_default();
         let messages = Messages { current: RestoreVolumeRequest::default(), received };
-        blocking(move || merge(&dir, Options { dry_run, overwrite, delete }, messages)).await
+        blocking(move || merge(&dir, Options { dry_run, overwrite, delete, checkout, prune }, messages)).await
     };
     let forwarded = async move {
         // The leader sends an empty message when the client has gone.
@@ -51,8 +52,8 @@ pub(super) async fn receive(
         never = forwarded => never,
     };
     match result {
-        Ok(Report { changed, conflicts, absent }) => {
-            let upload = Some(admin::UploadResult { changed, conflicts, absent });
+        Ok(Report { changed, conflicts, absent, set_aside }) => {
+            let upload = Some(admin::UploadResult { changed, conflicts, absent, set_aside });
             outbound
                 .answer(Answer::RestoreVolume(admin::RestoreVolumeResponse { totals: None, upload }), true)
                 .await

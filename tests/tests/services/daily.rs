@@ -1,6 +1,7 @@
 //! A developer's daily commands, as shell scripts on a secured development cluster.
 
 mod apply;
+mod docker;
 mod inside;
 mod jobs;
 mod projects;

@@ -29,6 +29,9 @@ pub(crate) struct ApplyArgs {
     /// Remove the set's services and jobs that have left the files, in the roles that the files use. Volumes are kept. Implies --wait.
     #[arg(long, requires = "set")]
     pub(crate) prune: bool,
+    /// Set aside the uploaded files of Compose projects that were deleted here, except those that a task has changed.
+    #[arg(long)]
+    pub(crate) prune_files: bool,
     /// Put Compose projects into this team's group, as TEAM/PROJECT.
     #[arg(long, value_name = "TEAM", value_parser = word)]
     pub(crate) team: Option<String>,

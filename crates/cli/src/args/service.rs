@@ -94,7 +94,7 @@ pub(crate) enum ServiceVerb {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Stop a service and delete its definition, even during a deployment. Its persistent volumes are kept.
+    /// Stop a service and delete its definition, even during a deployment. Its persistent volumes are kept without --volumes.
     #[command(alias = "rm")]
     Remove(RemoveArgs),
     /// List the stored versions of a service, newest first.
@@ -179,7 +179,7 @@ impl From<MarathonVerb> for ServiceVerb {
 #[derive(Debug, Args)]
 pub(crate) struct ServiceId {
     /// The service's id, as in web or /shop/web.
-    #[arg(value_name = "ID", value_parser = service_id)]
+    #[arg(value_name = "ID", value_parser = existing_id)]
     pub(crate) service: PathId,
 }
 
@@ -239,6 +239,9 @@ pub(crate) struct AddArgs {
     /// Upload a Compose project's changed local files even where its tasks have changed them too.
     #[arg(long)]
     pub(crate) overwrite_files: bool,
+    /// Set aside the uploaded files that were deleted here, except those that a task has changed.
+    #[arg(long)]
+    pub(crate) prune_files: bool,
     /// Let new volumes of a Compose project start empty, although release 0.4 has left its data elsewhere.
     #[arg(long)]
     pub(crate) start_empty: bool,
@@ -301,6 +304,13 @@ pub(crate) struct RemoveArgs {
     /// Remove a group with all services in it. A Compose project's jobs and network are removed too.
     #[arg(short, long)]
     pub(crate) recursive: bool,
+    /// Also delete the named and anonymous volumes that a Compose project has created and nothing else uses. Waits until its
+    /// tasks have ended.
+    #[arg(long, requires = "recursive")]
+    pub(crate) volumes: bool,
+    /// Delete those volumes without asking. Required without a terminal.
+    #[arg(short, long, requires = "volumes")]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
     /// A removal always replaces a running deployment. Scripts for DC/OS pass this flag.
@@ -372,6 +382,16 @@ pub(crate) struct ServiceRunArgs {
 fn service_id(text: &str) -> Result<PathId, String> {
     let id: PathId = text.parse()?;
     if id.is_root() { Err("it names no service: is a variable not set?".into()) } else { Ok(id) }
+}
+
+/// Also takes a service's name as its Compose file spells it.
+fn existing_id(text: &str) -> Result<PathId, String> {
+    service_id(text).or_else(|why| {
+        service_id(&text.to_lowercase().replace(['_', '.'], "-"))
+            .ok()
+            .filter(|_| !text.contains(".."))
+            .ok_or(why)
+    })
 }
 
 fn claim(text: &str) -> Result<(String, u64), String> {

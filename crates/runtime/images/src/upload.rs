@@ -9,10 +9,11 @@ use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::time::SystemTime;
 
 use proffer_launcher::beneath;
 use rustix::fs::{
-    AtFlags, FileType, Gid, OFlags, Uid, chownat, fstat, readlinkat, renameat, symlinkat, unlinkat,
+    AtFlags, Dir, FileType, Gid, OFlags, Uid, chownat, fstat, readlinkat, renameat, symlinkat, unlinkat,
 };
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -21,7 +22,10 @@ use sha2::{Digest, Sha256};
 const RECORD: &str = "uploaded.json";
 const RECORD_BYTES_MAX: usize = 64 << 20;
 /// What an entry takes in the record besides its path and content.
-const ENTRY_BYTES: usize = 64;
+const ENTRY_BYTES: usize = 96;
+const CHECKOUT_BYTES_MAX: usize = 32;
+/// Beside `data`, with a directory for each upload that has set files aside.
+const SET_ASIDE: &str = "set-aside";
 const FILE_BYTES_MAX: u64 = 1 << 30;
 const LISTED_MAX: usize = 10;
 /// The name of a file until it is complete.
@@ -47,14 +51,28 @@ impl Version {
     }
 }
 
+/// An entry of the record.
+#[derive(Serialize, Deserialize)]
+struct Uploaded {
+    #[serde(flatten)]
+    version: Version,
+    /// The last one that had it.
+    #[serde(default)]
+    checkout: String,
+}
+
 /// How files are merged.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Options {
     pub dry_run: bool,
     /// The client wins conflicts.
     pub overwrite: bool,
     /// Files that the client no longer has are deleted.
     pub delete: bool,
+    /// Tells a file that was deleted from the client's copy from one that another copy never had. Empty if it is not known.
+    pub checkout: String,
+    /// Files that the client no longer has are set aside, unless a task has changed them.
+    pub prune: bool,
 }
 
 /// The result of an upload.
@@ -66,13 +84,17 @@ pub struct Report {
     pub conflicts: Vec<String>,
     /// Some uploaded paths that only the volume still has.
     pub absent: Vec<String>,
+    /// Some that it has moved out of the tasks' sight instead.
+    pub set_aside: Vec<String>,
 }
 
 /// An upload in progress. Every method blocks.
 pub struct Upload {
     root: OwnedFd,
     options: Options,
-    uploaded: BTreeMap<String, Version>,
+    uploaded: BTreeMap<String, Uploaded>,
+    /// The entries whose record this upload has changed, each with whether a task had changed the file.
+    renewed: BTreeMap<String, bool>,
     seen: BTreeSet<String>,
     seen_bytes: usize,
     report: Report,
@@ -82,6 +104,9 @@ pub struct Upload {
 impl Upload {
     /// Waits for other uploads to the volume's directory.
     pub fn open(volume: &Path, options: Options) -> io::Result<Self> {
+        if options.checkout.len() > CHECKOUT_BYTES_MAX {
+            return Err(io::Error::other("the name of the checkout is too long"));
+        }
         let (lock, root) = (lock(volume)?, OwnedFd::from(File::open(volume)?));
         // Without a readable record, every difference is a conflict.
         let record =
@@ -91,6 +116,7 @@ impl Upload {
             root,
             options,
             uploaded,
+            renewed: BTreeMap::new(),
             seen: BTreeSet::new(),
             seen_bytes: 0,
             report: Report::default(),
@@ -116,7 +142,10 @@ impl Upload {
                 "the path is repeated or outside `data`, or the upload has too many files",
             ));
         }
-        let base = self.uploaded.get(path);
+        if let Some(known) = self.uploaded.get_mut(path) {
+            known.checkout.clone_from(&self.options.checkout);
+        }
+        let base = self.uploaded.get(path).map(|it| &it.version);
         if base == Some(&local) {
             return Ok(());
         }
@@ -138,12 +167,18 @@ impl Upload {
                 self.write(path, &local, found.map_or(owner, |(_, owner)| owner), content)?;
             }
         }
-        self.uploaded.insert(path.into(), local);
+        // The agent creates the directories on which it mounts.
+        self.renewed.insert(path.into(), !is_untouched && local.kind() != FileType::Directory);
+        self.uploaded
+            .insert(path.into(), Uploaded { version: local, checkout: self.options.checkout.clone() });
         Ok(())
     }
 
     /// Syncs the files, and then records them.
     pub fn finish(mut self) -> io::Result<Report> {
+        if !self.options.delete {
+            self.set_aside()?;
+        }
         // In reverse, so that a directory is empty when its turn comes.
         for path in Vec::from_iter(self.uploaded.keys().rev().filter(|it| !self.seen.contains(*it)).cloned())
         {
@@ -166,7 +201,7 @@ impl Upload {
             }
         }
         if !self.options.dry_run {
-            if !self.report.changed.is_empty() {
+            if !(self.report.changed.is_empty() && self.report.set_aside.is_empty()) {
                 rustix::fs::syncfs(&self.root)?;
             }
             let mut record = create_partial(&self.root)?;
@@ -176,6 +211,76 @@ impl Upload {
             rustix::fs::fsync(&self.root)?;
         }
         Ok(self.report)
+    }
+
+    /// Moves the files that were deleted locally out of `data`, and out of the record.
+    fn set_aside(&mut self) -> io::Result<()> {
+        let Options { checkout, prune, dry_run, .. } = &self.options;
+        // Without a directory above it, a path may only have ceased to be mounted.
+        let is_deleted = |path: &str| {
+            !self.seen.contains(path)
+                && Path::new(path).ancestors().any(|it| it.to_str().is_some_and(|it| self.seen.contains(it)))
+        };
+        let is_own = |it: &Uploaded| *prune || (!checkout.is_empty() && it.checkout == *checkout);
+        let deleted = self.uploaded.iter().filter(|(path, it)| is_own(it) && is_deleted(path));
+        let deleted = Vec::from_iter(deleted.map(|(path, _)| path.clone()));
+        if deleted.is_empty() || !(*prune || self.is_pristine()?) {
+            return Ok(());
+        }
+        let (now, mut gone) = (SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default(), BTreeSet::new());
+        // In reverse, so that a directory comes after its entries.
+        for path in deleted.into_iter().rev() {
+            let is_directory = self.uploaded[&path].version.kind() == FileType::Directory;
+            if !self.is_unchanged(&path)?
+                || (is_directory && !self.entries(&path)?.iter().all(|it| gone.contains(it)))
+            {
+                continue;
+            }
+            if !*dry_run {
+                let (parent, name) = self.parent(&path)?;
+                if is_directory {
+                    unlinkat(&parent, name, AtFlags::REMOVEDIR)?;
+                } else {
+                    let kept = format!("{SET_ASIDE}/{}/{path}", now.as_millis());
+                    renameat(&parent, name, self.parent(&kept)?.0, name)?;
+                }
+            }
+            gone.insert(path);
+        }
+        self.uploaded.retain(|path, _| !gone.contains(path));
+        self.report.set_aside.extend(gone.into_iter().take(LISTED_MAX));
+        Ok(())
+    }
+
+    /// Whether the volume holds the uploaded files and nothing else, which is never true of a database.
+    fn is_pristine(&self) -> io::Result<bool> {
+        if self.renewed.values().any(|was_changed| *was_changed) {
+            return Ok(false);
+        }
+        let settled = || self.uploaded.iter().filter(|(path, _)| !self.renewed.contains_key(*path));
+        // First, because it reads no file.
+        for (path, _) in self.uploaded.iter().filter(|(_, it)| it.version.kind() == FileType::Directory) {
+            if !self.entries(path)?.iter().all(|it| self.uploaded.contains_key(it)) {
+                return Ok(false);
+            }
+        }
+        settled().try_fold(true, |all, (path, _)| Ok(all && self.is_unchanged(path)?))
+    }
+
+    fn is_unchanged(&self, path: &str) -> io::Result<bool> {
+        let recorded = self.uploaded[path].version.identity();
+        Ok(self.current(path)?.is_some_and(|(found, _)| found.identity() == recorded))
+    }
+
+    /// The paths in a directory, if it is one. The list ends once it must have one that was not uploaded.
+    fn entries(&self, path: &str) -> io::Result<Vec<String>> {
+        let dir = match beneath::open(&self.root, path, OFlags::DIRECTORY) {
+            Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => return Ok(Vec::new()),
+            opened => opened?,
+        };
+        let names = Dir::new(dir)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()));
+        let names = names.filter(|name: &io::Result<String>| !matches!(name.as_deref(), Ok("." | "..")));
+        names.take(self.uploaded.len() + 1).map(|name| Ok(format!("{path}/{}", name?))).collect()
     }
 
     /// What the volume has at `path`, and its owner.
@@ -285,28 +390,77 @@ mod tests {
 
     #[test]
     fn an_upload_keeps_what_tasks_have_changed() {
-        let (dir, plain) = (tempfile::tempdir().unwrap(), Options::default());
+        let (dir, plain) = (tempfile::tempdir().unwrap(), Options::default);
         let volume = dir.path().join("volume");
         let file = volume.join("data/sub/file");
         for (by_task, local, options, expected, conflicts) in [
-            (None, Some("1"), Options { dry_run: true, ..plain }, "", 0),
-            (None, Some("1"), plain, "1", 0),
-            (None, Some("2"), plain, "2", 0),
-            (Some("row"), Some("2"), plain, "row", 0),
-            (None, Some("3"), plain, "row", 1),
-            (None, Some("3"), Options { overwrite: true, ..plain }, "3", 0),
-            (None, None, plain, "3", 0),
-            (None, None, Options { delete: true, ..plain }, "", 0),
+            (None, Some("1"), Options { dry_run: true, ..plain() }, "", 0),
+            (None, Some("1"), plain(), "1", 0),
+            (None, Some("2"), plain(), "2", 0),
+            (Some("row"), Some("2"), plain(), "row", 0),
+            (None, Some("3"), plain(), "row", 1),
+            (None, Some("3"), Options { overwrite: true, ..plain() }, "3", 0),
+            (None, None, plain(), "3", 0),
+            (None, None, Options { delete: true, ..plain() }, "", 0),
         ] {
             by_task.into_iter().for_each(|text| fs::write(&file, text).unwrap());
-            let report = upload(&volume, options, local, local.unwrap_or_default()).unwrap();
+            let report = upload(&volume, options.clone(), local, local.unwrap_or_default()).unwrap();
             assert_eq!(
                 (&*fs::read_to_string(&file).unwrap_or_default(), report.conflicts.len()),
                 (expected, conflicts),
                 "{local:?} {options:?}"
             );
         }
-        assert!(upload(&volume, plain, Some("whole"), "wh").is_err() && !file.exists());
+        assert!(upload(&volume, plain(), Some("whole"), "wh").is_err() && !file.exists());
+    }
+
+    /// Uploads the directory `data` with these files, each with its name as its content.
+    fn upload_all(volume: &Path, options: Options, names: &[&str]) -> Report {
+        fs::create_dir_all(volume).unwrap();
+        let mut upload = Upload::open(volume, options).unwrap();
+        let owner = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
+        let directory = || Version { mode: 0o40_755, content: String::new() };
+        upload.add("data", directory(), owner, io::empty()).unwrap();
+        for name in names {
+            let file = Version { mode: 0o100_644, content: hash(name.as_bytes(), io::sink()).unwrap() };
+            let version = if *name == "sub" { directory() } else { file };
+            upload.add(&format!("data/{name}"), version, owner, name.as_bytes()).unwrap();
+        }
+        upload.finish().unwrap()
+    }
+
+    #[test]
+    fn a_deleted_file_is_set_aside_only_if_no_data_can_depend_on_it() {
+        let from = |checkout: &str, prune| Options { checkout: checkout.into(), prune, ..Options::default() };
+        for (by_task, options, is_set_aside) in [
+            (None, from("mine", false), true),
+            (None, from("fresh", false), false),
+            (None, from("", false), false),
+            (None, from("fresh", true), true),
+            (Some("log"), from("mine", false), false),
+            (Some("kept"), from("mine", false), false),
+            (Some("log"), from("mine", true), true),
+            (Some("sub/deleted"), from("mine", true), false),
+        ] {
+            let dir = tempfile::tempdir().unwrap();
+            let (volume, case) = (dir.path().join("volume"), format!("{by_task:?} {options:?}"));
+            upload_all(&volume, from("mine", false), &["kept", "sub", "sub/deleted"]);
+            by_task.into_iter().for_each(|name| fs::write(volume.join("data").join(name), "row").unwrap());
+            // A second upload from another checkout must not make the files its own.
+            for dry_run in [true, false, false] {
+                let was_there = volume.join("data/sub/deleted").exists();
+                let report = upload_all(&volume, Options { dry_run, ..options.clone() }, &["kept", "new"]);
+                let expected =
+                    (if was_there && is_set_aside { 2 } else { 0 }, if is_set_aside { 0 } else { 2 });
+                assert_eq!((report.set_aside.len(), report.absent.len()), expected, "{case}");
+                assert_eq!(volume.join("data/sub").exists(), dry_run || !is_set_aside, "{case}");
+            }
+            let kept = fs::read_dir(volume.join(SET_ASIDE)).into_iter().flatten().flatten();
+            let kept = Vec::from_iter(
+                kept.map(|it| fs::read_to_string(it.path().join("data/sub/deleted")).unwrap()),
+            );
+            assert_eq!(kept, Vec::from_iter(is_set_aside.then_some("sub/deleted")), "{case}");
+        }
     }
 
     #[test]

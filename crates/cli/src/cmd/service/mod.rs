@@ -5,13 +5,13 @@ pub(crate) mod apply;
 mod compose;
 pub(crate) mod exec;
 pub(crate) mod logs;
+mod remove;
 pub(super) mod run;
 mod update;
 mod wait;
 
 use std::io::Read;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use proffer_client::api::Request;
 use proffer_marathon::preview::Preview;
@@ -20,13 +20,13 @@ use proffer_marathon::status::{
 };
 use proffer_marathon::{PathId, limits};
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use self::api::request;
 use self::compose::files::{self, Definition};
 use super::Cluster;
 use crate::args::Format;
-use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, RemoveArgs, ServiceVerb, WaitArgs};
+use crate::args::service::{ChangeArgs, DeploymentId, DeploymentVerb, ServiceVerb, WaitArgs};
 use crate::fail::{Code, Failure};
 use crate::render::text::clean;
 use crate::render::{Out, preview, service as render, tell};
@@ -43,6 +43,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
                 return done.result;
             }
             Definition::Marathon(_) if args.prune => return Err(files::not_compose("--prune")),
+            Definition::Marathon(_) if args.prune_files => return Err(files::not_compose("--prune-files")),
             Definition::Marathon(_) if args.overwrite_files || args.start_empty => {
                 return Err(files::not_compose("--overwrite-files and --start-empty"));
             }
@@ -105,7 +106,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
                 other => report(cluster, other?, "rolling back", change.wait, out).await,
             };
         }
-        ServiceVerb::Remove(args) => return Box::pin(remove(cluster, &args, out)).await,
+        ServiceVerb::Remove(args) => return Box::pin(remove::remove(cluster, &args, out)).await,
         ServiceVerb::Wipe { id, instances, yes } => wipe(cluster, &id.service, &instances, yes, out).await?,
         ServiceVerb::List => out.list(&api::services(cluster).await?)?,
         ServiceVerb::Show(args) => {
@@ -174,52 +175,6 @@ async fn get<T: DeserializeOwned>(cluster: &Cluster, id: &PathId, part: &str) ->
 
 fn post(id: &PathId, action: &str, change: ChangeArgs) -> Request {
     request("POST", &format!("services{id}{action}?force={}", change.force))
-}
-
-async fn remove(cluster: &Cluster, args: &RemoveArgs, out: &Out) -> Result<u8, Failure> {
-    let id = &args.id.service;
-    let query = format!("force=true&recursive={}&networks=true", args.recursive);
-    let mut record: Value =
-        match api::about(cluster, id, request("DELETE", &format!("services{id}?{query}"))).await {
-            Err(failure) if failure.code == Code::Conflict && !args.recursive => {
-                return Err(failure.next(format!("proffer service remove --recursive {id}")));
-            }
-            other => other?,
-        };
-    let mut list = |key| {
-        let found = record.as_object_mut().and_then(|it| it.remove(key)).unwrap_or_default();
-        serde_json::from_value::<Vec<String>>(found).unwrap_or_default()
-    };
-    let (jobs, networks) = (list("removed_jobs"), list("removed_networks"));
-    let changed: Changed = serde_json::from_value(record.clone()).unwrap_or_default();
-    record["removed_jobs"] = json!(jobs);
-    let lines = jobs.iter().map(|id| format!("job {} removed", clean(id))).collect();
-    announce(&changed, &record, "removed", lines, out)?;
-    let code = if args.wait.wait { wait::wait(cluster, &changed, args.wait.timeout).await? } else { 0 };
-    await_networks(cluster, &networks).await;
-    Ok(code)
-}
-
-/// The daemon removes a project's network once its last task has ended.
-async fn await_networks(cluster: &Cluster, names: &[String]) {
-    let deadline = Instant::now() + Duration::from_secs(30);
-    for full in names {
-        let (team, name) = full.split_once('/').unwrap_or_default();
-        while let Ok(all) = cluster.admin.networks().await {
-            if !all.iter().any(|it| it.team == team && it.name == name) {
-                if !cluster.quiet {
-                    tell!("network {} removed", clean(name));
-                }
-                break;
-            } else if Instant::now() > deadline {
-                crate::render::warn(&format!(
-                    "tasks still run in the network {name}; if it stays, run `proffer network remove {full}`"
-                ));
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    }
 }
 
 async fn wipe(

@@ -14,7 +14,7 @@ use proffer_marathon::preview::{Preview, digest};
 use proffer_marathon::project::{
     DeployPlan, DeployRequest, FileCopy, Identity, Prune, Rollout, RolloutRequest, StorageRequest,
 };
-use proffer_marathon::{Document, PathId, Version};
+use proffer_marathon::{Document, PathId, Version, labels};
 use proffer_projects::{Manifest, Orphans, Release, Revision, Secrets, Submission, Work, bridge};
 use proffer_types::access::Permission;
 use proffer_wire::admin::v1::CreateNetworkRequest;
@@ -423,6 +423,7 @@ impl<'a> Admission<'a> {
                 size_bytes,
                 agent_id,
                 shared: true,
+                labels: [(labels::PROJECT.to_owned(), project.group.to_string())].into(),
                 ..Default::default()
             };
             match order(Order::CreateVolume(volume)).await {
@@ -438,7 +439,14 @@ impl<'a> Admission<'a> {
         }
         if self.restores.is_none() {
             let secrets = request.secrets.keys().cloned().collect();
-            project.store_identity(Identity { name: request.name.clone(), secrets }).await?;
+            let volumes = BTreeSet::from_iter(request.volumes.keys().cloned());
+            let jobs = self.manifest.migrations().filter_map(|it| Some(&it.definition.meaning().ok()?.0));
+            let mounted = self.manifest.apps().map(|(_, it)| it).chain(jobs).flat_map(|it| it.mounts());
+            let external =
+                mounted.map(|(_, it)| it.volume.clone()).filter(|it| !volumes.contains(it)).collect();
+            project
+                .store_identity(Identity { name: request.name.clone(), secrets, volumes, external })
+                .await?;
             let copies = self.manifest.copies();
             if !request.has_uploads {
                 // The project's lock protects them until the revision does.

@@ -11,7 +11,7 @@ use proffer_wire::common::v1::PullSecret;
 use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
-use super::{ProjectCall, is_upgraded, observe, secrets};
+use super::{ProjectCall, cluster_version, observe, secrets};
 use crate::api::fault::Fault;
 use crate::api::images;
 use crate::task_spec;
@@ -65,7 +65,7 @@ pub(super) async fn inspect(
     let ProjectCall { call, group, role } = project;
     let spec = Spec::from(parse_app(app, group)?.0);
     let docker = spec.as_app().and_then(|app| app.docker());
-    if !is_upgraded(call).await? {
+    if cluster_version(call).await? < proffer_types::level::V0_5 {
         return Ok(Ok(None));
     }
     let image = docker.map_or("", |it| &it.image);

@@ -5,6 +5,7 @@
 
 mod admission;
 mod delegation;
+mod disposal;
 mod images;
 mod locks;
 pub(super) mod pasted;
@@ -18,13 +19,13 @@ mod storage;
 mod uploads;
 
 use proffer_client::volumes::Volume;
-use proffer_cluster::VolumeState;
+use proffer_cluster::{Defaults, VolumeState};
 use proffer_deployments::Actual;
 use proffer_deployments::project::Project;
 use proffer_marathon::project::{Identity, Overview, PortStatus, Survey};
 use proffer_marathon::{PathId, Spec};
+use proffer_types::Role;
 use proffer_types::access::Permission;
-use proffer_types::{Role, level};
 use serde::de::DeserializeOwned;
 
 pub(crate) use self::locks::Locks;
@@ -60,6 +61,7 @@ impl<'a> ProjectCall<'a> {
         let (prefix, uploads) = (self.name(""), call.services.leases.of(group));
         let volumes = volumes.filter_map(|it| Some((it.name.strip_prefix(&prefix)?, it.agent.0))).collect();
         Ok(Survey {
+            has_0_5_defaults: actual.cluster().defaults < Defaults::V0_6,
             copies: steps::observe(&call.services, &call.view, |it| it.copies(group, volumes, &uploads)),
             identity: call.services.identities.get(group).await,
             denies_low_ports: !call.access.publishes_low_ports(),
@@ -97,12 +99,14 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
     let project = ProjectCall::new(call, &group, &role)?;
     match (call.method(), verb.as_slice()) {
         ("GET", ["survey"]) => ok(&project.survey().await?),
+        ("GET", ["disposal"]) => ok(&Box::pin(disposal::plan(project)).await?),
         ("POST", ["identity"]) => {
             let mut identity: Identity = body(call)?;
             // Otherwise `project.secrets` could overwrite any secret.
             if call.access.require_in_role(Permission::ChangeSecret, &role).is_err() {
                 identity.secrets.clear();
             }
+            (identity.volumes, identity.external) = Default::default();
             ok(&project.store_identity(identity).await?)
         }
         ("POST", ["rollout"]) => Box::pin(rollouts::submit(project)).await,
@@ -197,7 +201,6 @@ pub(super) async fn observe(call: &Call) -> Result<(Actual, Vec<Volume>), Fault>
     Ok((actual, rows))
 }
 
-async fn is_upgraded(call: &Call) -> Result<bool, Fault> {
-    Ok(call.services.jobs.admin.cluster_version().await.map_err(|error| Fault::new(503, error))?
-        >= level::V0_5)
+async fn cluster_version(call: &Call) -> Result<u32, Fault> {
+    call.services.jobs.admin.cluster_version().await.map_err(|error| Fault::new(503, error))
 }

@@ -9,9 +9,9 @@ use proffer_deployments::{Actual, Group};
 use proffer_jobs::{Definition, Zones, parse_job};
 use proffer_marathon::project::{StoragePlan, StorageRequest};
 use proffer_marathon::{Spec, parse_app};
-use proffer_types::{Quantities, Role, features};
+use proffer_types::{Quantities, Role, features, level};
 
-use super::{ProjectCall, is_upgraded, observe};
+use super::{ProjectCall, cluster_version, observe};
 use crate::api::call::Call;
 use crate::api::fault::Fault;
 use crate::api::references::{self, Workload};
@@ -32,13 +32,13 @@ pub(super) async fn plan(
         jobs.push(definition.meaning().map_err(Clone::clone)?.0.clone());
     }
     let parts = Group { apps: apps.iter().collect(), jobs: jobs.iter().collect() };
-    let ((actual, rows), is_upgraded) = (observe(call).await?, is_upgraded(call).await?);
+    let ((actual, rows), version) = (observe(call).await?, cluster_version(call).await?);
     for spec in parts.members() {
         // The plan reveals where a part's data is.
         call.access.require(spec.role())?;
         call.view.desired.tree().get(spec.id()).map_or(Ok(()), |old| call.access.require(old.spec.role()))?;
         task_spec::needs(spec)?;
-        check_features(spec, &actual, is_upgraded)?;
+        check_features(spec, &actual, version)?;
     }
     let tree = call.view.desired.tree();
     let others = Vec::from_iter(
@@ -91,12 +91,13 @@ async fn check_secrets(call: &Call, jobs: &[Spec]) -> Result<(), Fault> {
 }
 
 /// A service with volumes stops before its successor is launched, so that launch must be possible.
-fn check_features(spec: &Spec, actual: &Actual, is_upgraded: bool) -> Result<(), Fault> {
+fn check_features(spec: &Spec, actual: &Actual, version: u32) -> Result<(), Fault> {
     let needs = task_spec::features(spec);
     if !needs.contains(&Requirement::feature(features::RUN_OPTIONS)) {
         return Ok(());
     }
-    if !is_upgraded {
+    let is_new = needs.contains(&Requirement::feature(features::DOCKER_DEFAULTS));
+    if version < if is_new { level::V0_6 } else { level::V0_5 } {
         return Err(crate::Error::UpgradeUnfinished("this project's volumes and container options").into());
     }
     let needs = Vec::from_iter(needs.into_iter().filter(|it| matches!(it, Requirement::Feature(_))));

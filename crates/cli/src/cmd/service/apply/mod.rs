@@ -46,11 +46,20 @@ fn unchanged(failure: Failure) -> Failure {
 }
 
 pub(crate) async fn apply(cluster: &Cluster, args: ApplyArgs, out: &Out) -> Result<u8, Failure> {
-    let ApplyArgs { prune, pull, dry_run, mut change, .. } = args;
+    let ApplyArgs { prune, prune_files, pull, dry_run, mut change, .. } = args;
     // Until its successor works, a renamed service is the one that serves.
     change.wait.wait |= prune;
     let files = input::file_args("".as_ref());
-    let options = AddArgs { files, prune, overwrite_files: false, start_empty: false, pull, dry_run, change };
+    let options = AddArgs {
+        files,
+        prune,
+        overwrite_files: false,
+        prune_files,
+        start_empty: false,
+        pull,
+        dry_run,
+        change,
+    };
     let Input { services, jobs, mut projects, .. } = Input::read(&args).map_err(unchanged)?;
     for (files, project) in &mut projects {
         *project = Box::pin(compose::translate(cluster, files, &options)).await.map_err(unchanged)?;

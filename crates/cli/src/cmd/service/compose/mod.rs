@@ -64,7 +64,7 @@ pub(super) fn convert(args: &FileArgs, out: &Out) -> Result<(), Failure> {
     out.document(&group)
 }
 
-fn old_daemon() -> Failure {
+pub(super) fn old_daemon() -> Failure {
     Failure::new(Code::Conflict, "this proffer-services is too old for this command")
         .next("upgrade it, or use the `proffer` of its release")
 }
@@ -134,7 +134,7 @@ impl<'a> Pending<'a> {
         project: &'a Project,
         args: &'a AddArgs,
     ) -> Result<Self, Failure> {
-        let uploads = Box::pin(Uploads::check(cluster, files, project, args.overwrite_files)).await?;
+        let uploads = Box::pin(Uploads::check(cluster, files, project, args)).await?;
         let mut manifest = project.manifest();
         uploads.add_to(&mut manifest);
         // Until its successor is healthy, a renamed service is the one that serves.

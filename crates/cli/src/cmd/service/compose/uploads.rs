@@ -1,19 +1,24 @@
 //! Uploads a project's local files to its volumes.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::rc::Rc;
+use std::time::UNIX_EPOCH;
 
 use proffer_client::backups::{UploadOptions, UploadResult, UploadedFile};
 use proffer_client::volumes::Volume as Row;
 use proffer_compose::{INITIAL_VOLUME_BYTES, Project, Volume};
 use proffer_marathon::labels;
 use proffer_marathon::project::{DeployPlan, DeployRequest, WantedVolume};
+use proffer_types::canonical::digest;
+use proffer_types::text::hex;
 
 use super::files::Files;
 use super::trees::{Entry, Tree};
+use crate::args::service::AddArgs;
 use crate::cmd::Cluster;
 use crate::fail::{Code, Failure};
 use crate::render::tell;
@@ -31,13 +36,24 @@ struct Target<'a> {
     exists: bool,
     /// The positions of the entries that differ from the volume's.
     changed: Vec<u32>,
+    /// Some local paths that no longer exist, and that leave the volume.
+    set_aside: Vec<String>,
 }
 
 pub(super) struct Uploads<'a> {
     cluster: &'a Cluster,
-    overwrites: bool,
+    options: UploadOptions,
     /// By name without the role.
     targets: BTreeMap<&'a str, Target<'a>>,
+}
+
+/// Differs for a new clone, even at the same path. It is empty if the file system cannot tell.
+fn checkout(directory: &Path) -> String {
+    let identity = |found: Metadata| {
+        let created = found.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+        Some(hex(&digest(&(found.ino(), created.as_nanos()))[..8]))
+    };
+    directory.metadata().ok().and_then(identity).unwrap_or_default()
 }
 
 impl<'a> Target<'a> {
@@ -51,7 +67,8 @@ impl<'a> Target<'a> {
                 ));
             }
         }
-        let mut target = Self { name, volume, trees, exists: false, changed: Vec::new() };
+        let mut target =
+            Self { name, volume, trees, exists: false, changed: Vec::new(), set_aside: Vec::new() };
         target.changed = (0..target.entries().count() as u32).collect();
         Ok(target)
     }
@@ -77,13 +94,14 @@ impl<'a> Target<'a> {
         &self,
         cluster: &Cluster,
         row: &Row,
-        overwrite: bool,
+        options: &UploadOptions,
         dry_run: bool,
     ) -> Result<UploadResult, Failure> {
         let options = UploadOptions {
             dry_run,
-            overwrite: overwrite || self.volume.is_copy,
+            overwrite: options.overwrite || self.volume.is_copy,
             delete: self.volume.is_copy,
+            ..options.clone()
         };
         let writer = cluster.admin.write_volume(row, Some(options)).await?;
         for (position, (subpath, Entry { path, suffix, metadata, content })) in (0..).zip(self.entries()) {
@@ -149,8 +167,11 @@ impl<'a> Uploads<'a> {
         cluster: &'a Cluster,
         files: &Files,
         project: &'a Project,
-        overwrites: bool,
+        args: &AddArgs,
     ) -> Result<Self, Failure> {
+        let (overwrite, prune, checkout) =
+            (args.overwrite_files, args.prune_files, checkout(&files.input.directory));
+        let options = UploadOptions { overwrite, prune, checkout, ..UploadOptions::default() };
         let (survey, mut targets) = (&files.input.survey, BTreeMap::new());
         let is_content_deployed = project.apps().all(|app| {
             let old = app["id"].as_str().and_then(|id| survey.deployed.get(id));
@@ -165,19 +186,25 @@ impl<'a> Uploads<'a> {
                 if !row.agent_connected && is_content_deployed {
                     continue;
                 }
-                let result = target.upload(cluster, &row, overwrites, true).await?;
+                let result = target.upload(cluster, &row, &options, true).await?;
+                let remedy = if prune {
+                    "delete it with `proffer service exec`"
+                } else {
+                    "--prune-files sets it aside"
+                };
                 for path in target.local_names(&result.absent).iter().filter(|_| !volume.is_copy) {
                     tell!(
-                        "proffer: warning: {path} was deleted here, and stays in its writable volume; delete it with `proffer service exec`"
+                        "proffer: warning: {path} was deleted here, and stays in its writable volume; {remedy}"
                     );
                 }
+                target.set_aside = target.local_names(&result.set_aside);
                 target.changed = result.changed;
             }
             if !target.trees.is_empty() {
                 targets.insert(name.as_str(), target);
             }
         }
-        Ok(Self { cluster, overwrites, targets })
+        Ok(Self { cluster, options, targets })
     }
 
     /// Asks for room for the files.
@@ -194,16 +221,21 @@ impl<'a> Uploads<'a> {
         self.targets.retain(|_, it| it.exists || plan.created_volumes.contains_key(&it.name));
     }
 
-    /// One line for each volume that changes.
+    /// One line for each volume that gets files, and for each file that leaves one.
     pub(super) fn changes(&self) -> impl Iterator<Item = String> {
         let changed = self.targets.values().filter(|it| !it.changed.is_empty());
-        changed.map(|it| format!("volume {} gets local files ({})", it.name, it.changed.len()))
+        let deleted = self.targets.values().flat_map(|it| {
+            it.set_aside
+                .iter()
+                .map(|path| format!("{path} was deleted here, and is set aside in volume {}", it.name))
+        });
+        changed.map(|it| format!("volume {} gets local files ({})", it.name, it.changed.len())).chain(deleted)
     }
 
     pub(super) async fn upload(&self) -> Result<(), Failure> {
         for target in self.targets.values() {
             let row = self.cluster.admin.volume(&target.name).await?;
-            target.upload(self.cluster, &row, self.overwrites, false).await?;
+            target.upload(self.cluster, &row, &self.options, false).await?;
         }
         Ok(())
     }
