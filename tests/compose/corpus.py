@@ -23,7 +23,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from harness import FAILURES, HERE, arguments, checkout, isolate, run, serve_dns, serve_images, within
+from harness import FAILURES, HERE, arguments, checkout, isolate, require_projects, run, serve_dns, serve_images, within
 from probe import local_port
 
 IMAGE = "registry.test/probe"
@@ -179,9 +179,13 @@ class Project:
             added = self.add(edited=False)
             assert added["deployment"] is None, f"it changed: {added['fields']}"
             self.find_new_tasks()
+            for name in self.tasks:
+                self.inside(name, self.writes(name))
             self.proffer, self.stage = released, "edit with the released CLI"
             self.add(edited=True)
             self.find_new_tasks()
+            for name in self.tasks:
+                self.inside(name, list(self.reads(name)))
         return "passed"
 
 
@@ -211,7 +215,8 @@ def main() -> bool:
     parser.add_argument("--compose", type=shlex.split, default="docker compose", help="the command of Docker Compose, which needs no engine")
     parser.add_argument("--released", type=os.path.abspath, help="the CLI of the last release, beside its other programs")
     args = parser.parse_intermixed_args()
-    work = isolate(args, ["probe"])
+    require_projects(args)
+    work = isolate(args.isolated, ["probe"])
     serve_dns("127.0.0.2", work)
     (mirror,) = serve_images("127.0.0.2", work, {IMAGE: "probe"})
     names = args.names or sorted(path.name for path in args.dir.iterdir() if path.is_dir())

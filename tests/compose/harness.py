@@ -73,18 +73,21 @@ def build(name: str) -> None:
     stamp.write_text(recipe)
 
 
-def isolate(args: argparse.Namespace, images: Iterable[str]) -> Path:
+def require_projects(args: argparse.Namespace) -> None:
+    if missing := [path for path in (args.dir, *(args.dir / name for name in args.names)) if not path.is_dir()]:
+        sys.exit(f"{missing[0]} is not a directory")
+
+
+def isolate(is_isolated: bool, images: Iterable[str]) -> Path:
     """Builds the images, and starts this program again without a route to other hosts. Returns a directory that ends with it."""
     if os.geteuid() != 0:
         sys.exit("this test requires root")
-    if missing := [path for path in (args.dir, *(args.dir / name for name in args.names)) if not path.is_dir()]:
-        sys.exit(f"{missing[0]} is not a directory")
-    if not args.isolated:
+    if not is_isolated:
         # Where this fails, isolate.sh would run the test on the host.
         run("unshare", "--mount", "true")
         for image in images:
             build(image)
-        command = ["sh", str(HERE.parent / "isolate.sh"), "--disk", sys.executable, "-u", *sys.argv, "--isolated"]
+        command = ["sh", str(HERE.parent / "isolate.sh"), "--disk", sys.executable, "-uB", *sys.argv, "--isolated"]
         # Other variables would be substituted in the projects' files.
         os.execvpe("sh", command, {name: os.environ[name] for name in ("PATH", "CHROMIUM") if name in os.environ})
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -110,28 +113,34 @@ def serve_dns(address: str, work: Path) -> None:
     threading.Thread(target=answer, daemon=True).start()
 
 
+def digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def image_config(name: str) -> dict[str, Any]:
+    settings = json.loads((IMAGES / name / "config.json").read_text())
+    settings.setdefault("Env", []).append(f"PATH={PATH}")
+    rootfs = {"type": "layers", "diff_ids": [digest(layer) for layer in sorted((IMAGES / name).glob("*.tar"))]}
+    return {"os": "linux", "architecture": run("dpkg", "--print-architecture").strip(), "config": settings, "rootfs": rootfs}
+
+
 def serve_images(address: str, work: Path, images: dict[str, str]) -> list[str]:
     """Serves each repository's image, uncompressed and under any tag. Returns the mirror rules for the agents."""
     files: dict[str, Path] = {}
 
     def blob(path: Path, kind: str) -> dict[str, Any]:
-        with path.open("rb") as file:
-            digest = "sha256:" + hashlib.file_digest(file, "sha256").hexdigest()
-        files[digest] = path
-        return {"mediaType": f"{OCI}.{kind}", "digest": digest, "size": path.stat().st_size}
+        files[own := digest(path)] = path
+        return {"mediaType": f"{OCI}.{kind}", "digest": own, "size": path.stat().st_size}
 
     def document(kind: str, **fields: object) -> dict[str, Any]:
         path = work / f"{kind}-{len(files)}.json"
         path.write_text(json.dumps(fields))
         return blob(path, f"{kind}.v1+json")
 
-    architecture = run("dpkg", "--print-architecture").strip()
     for repository, name in images.items():
         layers = [blob(layer, "layer.v1.tar") for layer in sorted((IMAGES / name).glob("*.tar"))]
-        settings = json.loads((IMAGES / name / "config.json").read_text())
-        settings.setdefault("Env", []).append(f"PATH={PATH}")
-        rootfs = {"type": "layers", "diff_ids": [layer["digest"] for layer in layers]}
-        config = document("config", os="linux", architecture=architecture, config=settings, rootfs=rootfs)
+        config = document("config", **image_config(name))
         manifest = document("manifest", schemaVersion=2, config=config, layers=layers)
         files[f"/v2/{repository.partition('/')[2]}/manifests"] = files[manifest["digest"]]
 

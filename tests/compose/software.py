@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from harness import FAILURES, HERE, TARGET, arguments, checkout, isolate, run, serve_dns, serve_images, within
+from harness import FAILURES, HERE, TARGET, arguments, checkout, isolate, require_projects, run, serve_dns, serve_images, within
 from machines import SWITCH, Machine, create_switch, reboot, site
 
 IMAGES = {
@@ -94,7 +94,8 @@ def main() -> bool:
         parser.error(f"choose from {', '.join(PROJECTS)}")
     if not (TARGET / "browser/node_modules").is_dir():
         parser.error("target/browser is missing; run the browser tests first")
-    work = isolate(args, IMAGES.values())
+    require_projects(args)
+    work = isolate(args.isolated, IMAGES.values())
     create_switch()
     serve_dns(SWITCH, work)
     with site(work, Path(args.proffer).parent, serve_images(SWITCH, work, IMAGES)) as machines:

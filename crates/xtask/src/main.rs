@@ -1,5 +1,5 @@
 //! The project's verbs: `cargo xtask test`, `test-vm`, `test-dist`, `dist`, `dev`, `demo`, `images`, `lint`, `ci`,
-//! `api`, `sim`, `chaos`, `site`, `fuzz`, `bench`, `java`.
+//! `api`, `sim`, `chaos`, `site`, `conformance`, `fuzz`, `bench`, `java`.
 //!
 //! This crate refuses to know what the product knows: it builds and runs the programs, and looks at the machine from
 //! outside. It links none of the product's crates, so that it works while they do not compile.
@@ -10,6 +10,7 @@ mod api;
 #[cfg_attr(not(any(feature = "bench", test)), path = "bench_launcher.rs")]
 mod bench;
 mod chaos;
+mod conformance;
 mod demo;
 mod dev;
 mod dist;
@@ -75,6 +76,8 @@ enum Verb {
     Chaos(chaos::Args),
     /// Build the manual's site of three machines, inject faults, and measure the outages that its visitors see.
     Site(site::Args),
+    /// Give the same Compose projects to a private Docker engine and to proffer, and compare the results.
+    Conformance(conformance::Args),
     /// Fuzz the parsers with cargo-fuzz, one at a time.
     Fuzz(fuzz::Args),
     /// Measure; one JSON object per result.
@@ -102,6 +105,7 @@ fn main() -> ExitCode {
         Verb::Sim(args) => sim::run(&args),
         Verb::Chaos(args) => chaos::run(&args),
         Verb::Site(args) => site::run(&args),
+        Verb::Conformance(args) => conformance::run(&args),
         Verb::Fuzz(args) => fuzz::run(&args),
         Verb::Bench(args) => bench::run(&args),
     };

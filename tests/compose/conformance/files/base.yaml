@@ -1,0 +1,4 @@
+services:
+  base:
+    image: probe
+    environment: {A: base, B: base}

@@ -1,0 +1,5 @@
+services:
+  included:
+    image: probe
+    command: [variable A]
+    environment: {A: "${A}"}
