@@ -451,14 +451,25 @@ fn is_root_of_image() -> bool {
     are_own && is_image && unsafe { libc::geteuid() } == 0
 }
 
+/// The variable by which a test says that the container has Docker's defaults, an image and a user namespace.
+const LIKE_DOCKER: &str = "LIKE_DOCKER";
+const OF_DOCKER: u64 = 0xa804_25fb;
+
 fn by_set_user_id() -> bool {
-    let allowed = if is_root_of_image() { OF_ROOT } else { 0 };
+    // With Docker's defaults, such a program of the image makes root of the user namespace. One that is mounted still must not.
+    let is_like_docker = std::env::var_os(LIKE_DOCKER).is_some();
+    let of_root = if is_like_docker { OF_DOCKER } else { OF_ROOT };
+    let allowed = if is_root_of_image() { of_root } else { 0 };
+    let bounding = if is_like_docker { of_root } else { allowed };
     let status = fs::read_to_string("/proc/self/status").expect("its own status");
     let sets = ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"].map(|set| {
         let line = status.lines().find_map(|line| line.strip_prefix(set)?.strip_prefix(":\t"));
         u64::from_str_radix(line.expect("a set"), 16).expect("a number")
     });
-    if !status.contains("NoNewPrivs:\t1") || sets.iter().any(|set| set & !allowed != 0) {
+    let limits = [allowed, allowed, allowed, bounding, allowed];
+    if status.contains("NoNewPrivs:\t1") == is_like_docker
+        || sets.iter().zip(limits).any(|(set, limit)| set & !limit != 0)
+    {
         return true;
     }
     if allowed != 0 {

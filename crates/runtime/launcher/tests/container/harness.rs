@@ -83,6 +83,7 @@ pub(crate) struct Ran {
     pub(crate) events: Vec<Event>,
 }
 
+#[derive(Clone, Copy)]
 pub(crate) struct Options<'a> {
     pub(crate) cgroup_dir: Option<BorrowedFd<'a>>,
     pub(crate) cgroup_procs: &'a [BorrowedFd<'a>],
@@ -103,7 +104,7 @@ pub(crate) struct Options<'a> {
     pub(crate) network: Option<BorrowedFd<'a>>,
     pub(crate) stop_signal: Option<i32>,
     pub(crate) privileges: Privileges,
-    /// One more than the usual.
+    /// Variables besides `PATH`, one on each line.
     pub(crate) env: &'a str,
 }
 
@@ -141,7 +142,9 @@ fn request<T>(
     launch: impl FnOnce(&Request<'_>) -> Result<T, Error>,
 ) -> Result<(T, fs::File), Error> {
     let argv = argv.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-    let env = ["PATH=/usr/local/bin:/usr/bin:/bin".to_owned(), options.env.to_owned()];
+    let env = Vec::from_iter(
+        ["PATH=/usr/local/bin:/usr/bin:/bin"].into_iter().chain(options.env.lines()).map(str::to_owned),
+    );
     let null = fs::File::open("/dev/null").expect("/dev/null");
     let (read, write) = nix::unistd::pipe2(nix::fcntl::OFlag::O_CLOEXEC).expect("pipe");
     let stdin = match options.isolation {
@@ -300,7 +303,7 @@ impl Probes {
 
     /// Starts a probe in a container, beside the mounts that it is given.
     pub(crate) fn start(&self, name: &str, options: &Options<'_>) -> (Container, fs::File) {
-        let env = format!("PROFFER_PROBE={name}");
+        let env = format!("{}\nPROFFER_PROBE={name}", options.env);
         let mounts = [&[self.mount()], options.mounts].concat();
         start(&PROBE, &Options { env: &env, mounts: &mounts, ..*options }).expect("spawn")
     }

@@ -304,6 +304,11 @@ fn no_attempt_gets_out_of_an_image() {
                 user_namespace,
                 seccomp,
                 privileges,
+                env: if privileges.allows_setuid && user_namespace.is_some() {
+                    "LIKE_DOCKER=1"
+                } else {
+                    linux().env
+                },
                 mounts: &mounts,
                 network: Some(network.as_fd()),
                 ..linux()
