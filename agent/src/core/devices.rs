@@ -214,7 +214,11 @@ impl Core {
         if let Some(lacking) =
             access.consents(&order.role).iter().find(|it| !it.is_given(&self.info.consents))
         {
-            return Some(format!("this agent does not {}", lacking.lack()));
+            return Some(format!(
+                "this agent does not {}; there, run `{}`",
+                lacking.lack(),
+                lacking.command()
+            ));
         }
         for name in &access.devices {
             match inventory.shared.get(name) {

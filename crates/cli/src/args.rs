@@ -275,6 +275,7 @@ impl Verb {
                 matches!(
                     verb,
                     AdminVerb::Install
+                        | AdminVerb::Allow(_)
                         | AdminVerb::Recover(_)
                         | AdminVerb::Snapshot(SnapshotVerb::Restore { .. } | SnapshotVerb::Inspect { .. })
                 )

@@ -202,6 +202,17 @@ impl Consent {
             Some(name) => format!("share the device {name} with role {} (--shared-devices)", self.roles),
         }
     }
+
+    /// The command that gives it on an agent's node.
+    pub fn command(&self) -> String {
+        // A shell would expand the default role.
+        let roles = self.roles.to_string();
+        let quote = if roles.contains('*') { "'" } else { "" };
+        match &self.device {
+            None => format!("sudo proffer admin allow --privileged-roles {quote}{roles}{quote}"),
+            Some(name) => format!("sudo proffer admin allow --shared-devices {quote}{name}@{roles}{quote}"),
+        }
+    }
 }
 
 #[cfg(test)]

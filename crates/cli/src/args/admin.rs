@@ -54,6 +54,13 @@ pub(crate) enum AdminVerb {
     /// Copies the programs beside this one to /usr/bin, writes the systemd units, and restarts the daemons that are running.
     /// Tasks keep running. It refuses to replace a package.
     Install,
+    /// Let tasks use host directories, devices or privileges of this machine. Requires root.
+    ///
+    /// Adds to these settings of the agent, and restarts it. Tasks keep running. To withdraw something, edit agent.toml.
+    #[command(
+        after_help = "Example:\n  sudo proffer admin allow --role-volume-dirs eng=/srv/eng --privileged-roles ops"
+    )]
+    Allow(AllowArgs),
     /// Stop waiting for agents that joined after the backup from which a secured cluster was restored.
     ///
     /// Until then no volume is created while such an agent has connected but not joined again, because it may hold one with
@@ -144,4 +151,24 @@ pub(crate) struct LocalMaster {
     /// Delete secrets that none of the keys decrypts, instead of failing.
     #[arg(long)]
     pub(crate) drop_unreadable_secrets: bool,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("consent").required(true).multiple(true))]
+pub(crate) struct AllowArgs {
+    /// Host directories that tasks of every role may mount.
+    #[arg(long, value_name = "DIR", value_delimiter = ',', group = "consent")]
+    pub(crate) volume_dirs: Vec<String>,
+    /// Host directories that only tasks of one role and its subroles may mount.
+    #[arg(long, value_name = "ROLE=DIR", value_delimiter = ',', group = "consent")]
+    pub(crate) role_volume_dirs: Vec<String>,
+    /// Roles whose tasks may become root on this machine.
+    #[arg(long, value_name = "ROLE", value_delimiter = ',', group = "consent")]
+    pub(crate) privileged_roles: Vec<String>,
+    /// Devices that tasks may share, such as /dev/fuse or /dev/kvm@ci.
+    #[arg(long, value_name = "DEVICE[@ROLE]", value_delimiter = ',', group = "consent")]
+    pub(crate) shared_devices: Vec<String>,
+    /// Configuration directory.
+    #[arg(long, value_name = "DIR", default_value = super::access::Places::CONFIG_DIR)]
+    pub(crate) config_dir: std::path::PathBuf,
 }

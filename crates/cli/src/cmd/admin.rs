@@ -32,6 +32,7 @@ pub(crate) async fn admin(cluster: &Cluster, verb: AdminVerb, out: &Out) -> Resu
             show(masters, out)
         }
         AdminVerb::Install => crate::node::install::upgrade(out),
+        AdminVerb::Allow(args) => crate::node::allow::allow(&args, out),
         AdminVerb::FinishRestore => {
             let order = Order::RevokeNode(RevokeNode { agent_id: 0, key: UNKNOWN_KEYS.into() });
             access::change(&cluster.admin, order).await?;

@@ -1,6 +1,7 @@
 //! This machine as a node of a cluster: its addresses, settings and daemons.
 
 pub(crate) mod address;
+pub(crate) mod allow;
 pub(crate) mod checks;
 pub(crate) mod http;
 pub(crate) mod install;

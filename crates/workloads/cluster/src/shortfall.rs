@@ -186,7 +186,9 @@ impl<'a> Misses<'a> {
                 format!("an agent with another {}, or fewer instances", it.field().trim_start_matches('@'))
             }
             Short::Feature(name) => format!("an agent with the feature {name}"),
-            Short::Consent(consent) => format!("an agent that is set up to {}", consent.lack()),
+            Short::Consent(consent) => {
+                format!("an agent that is set up to {}, with `{}`", consent.lack(), consent.command())
+            }
             Short::Mount(name) => {
                 format!("the volume {name}, which `proffer volume list` must show as READY")
             }

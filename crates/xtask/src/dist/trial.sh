@@ -182,6 +182,8 @@ services() {
     until_true 60 proffer service show web
     timeout 300 proffer service scale web 2 || die "scale"
     until_true 120 two_instances
+    proffer admin allow --privileged-roles ops || die "admin allow"
+    until_true 60 proffer run --role ops --user root --cap-add NET_ADMIN --cpus 0.01 --mem 8MiB -- true
 }
 
 two_instances() { proffer service show web -o json | grep -q '"running": *2'; }

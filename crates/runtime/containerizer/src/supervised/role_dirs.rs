@@ -87,7 +87,9 @@ impl HostDirs<'_> {
 
     fn open_allowed(&self, path: &Path, writable: bool) -> Result<OwnedFd, String> {
         if self.scoped.is_empty() {
-            return volumes::open(self.shared, path, writable);
+            let is_listed = self.shared.iter().any(|dir| path.starts_with(dir));
+            return volumes::open(self.shared, path, writable)
+                .map_err(|why| if is_listed { why } else { why + &self.remedy(path) });
         }
         let own = self.scoped.iter().filter(|scope| self.role.is_within(&scope.role)).map(|scope| &scope.dir);
         let around = own.chain(self.shared).filter(|dir| path.starts_with(dir));
@@ -105,10 +107,24 @@ impl HostDirs<'_> {
                 self.check_inside(&existing.unwrap_or_default()).and(Err(why))
             }
             None => Err(format!(
-                "is not in a host directory that role {} may mount (the agent's --role-volume-dirs and --volume-dirs)",
-                self.role
+                "is not in a host directory that role {} may mount (the agent's --role-volume-dirs and --volume-dirs){}",
+                self.role,
+                self.remedy(path)
             )),
         }
+    }
+
+    /// The command that allows a path, to follow a refusal.
+    fn remedy(&self, path: &Path) -> String {
+        let is_plain = |it: &&str| it.bytes().all(|c| c.is_ascii_alphanumeric() || b"/._-+".contains(&c));
+        // The root directory would give the role the agent's keys, and take all other directories from the other roles.
+        let dir = path.to_str().filter(is_plain).filter(|it| *it != "/").unwrap_or("DIR");
+        let flag = if *self.role == Role::star() {
+            "volume-dirs ".into()
+        } else {
+            format!("role-volume-dirs {}=", self.role)
+        };
+        format!("; on that node, `sudo proffer admin allow --{flag}{dir}` allows it")
     }
 
     /// Refuses what is in another role's directory.

@@ -51,8 +51,9 @@ impl Placement {
                 None => is_allowed = true,
             }
         }
-        lack.filter(|_| !is_allowed)
-            .map_or(Ok(()), |consent| Err(format!("no agent is set up to {}", consent.lack())))
+        let refusal =
+            |it: &Consent| format!("no agent is set up to {}; on one, run `{}`", it.lack(), it.command());
+        lack.filter(|_| !is_allowed).map(refusal).map_or(Ok(()), Err)
     }
 
     /// The demand to state, if the plan needs more launches than the leader knows of.
