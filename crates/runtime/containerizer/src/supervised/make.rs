@@ -437,6 +437,7 @@ fn own<'a>(parts: &'a Parts, sandbox: &'a Sandbox, group: Option<&'a Path>) -> O
         sandbox,
         group,
         has_image: parts.spec.image.is_some(),
+        is_elevated: parts.spec.privileges.is_elevated(),
         options: &parts.spec.options.mounts,
     }
 }

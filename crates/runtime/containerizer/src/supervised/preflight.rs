@@ -25,7 +25,8 @@ impl Options {
         for volume in spec.container.volumes.iter().filter(|it| !it.is_from_sandbox()) {
             let VolumeSource::Host(source) = &volume.source else { continue };
             let path = Path::new(source);
-            if !volume.writable && volumes::is_built_in(path) {
+            let is_exported = spec.privileges.is_elevated() && volumes::is_for_exporters(path);
+            if !volume.writable && (volumes::is_built_in(path) || is_exported) {
                 continue;
             }
             // A launch that creates the directory needs only the nearest existing one.

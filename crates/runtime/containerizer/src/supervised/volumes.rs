@@ -38,6 +38,7 @@ pub(super) struct Own<'a> {
     /// The directory of its group on the host, which no task can reach.
     pub(super) group: Option<&'a Path>,
     pub(super) has_image: bool,
+    pub(super) is_elevated: bool,
     pub(super) options: &'a BTreeMap<String, MountOptions>,
 }
 
@@ -82,13 +83,20 @@ pub(super) fn mounts(
                     gid: 0,
                 })
             }
+            VolumeFiles::Host(path) if !volume.writable && own.is_elevated && is_for_exporters(path) => {
+                let opened = openat(CWD, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
+                RootSource::Shared(opened.map_err(path_error("container.volumes", &path.to_string_lossy()))?)
+            }
             VolumeFiles::Host(path) => {
                 let opened = options
                     .and_then(|it| it.mode)
                     .map_or(Ok(()), |mode| dirs.create(path, mode))
                     .and_then(|()| dirs.open(path, volume.writable))
                     .and_then(|dir| check_owner(&dir, volume.writable, own).map(|()| dir));
-                RootSource::Path(opened.map_err(|why| Error::Refused {
+                // These file systems support no id mapping.
+                let is_kernel = !volume.writable && (path.starts_with("/proc") || path.starts_with("/sys"));
+                let source = if is_kernel { RootSource::Shared } else { RootSource::Path };
+                source(opened.map_err(|why| Error::Refused {
                     field: "container.volumes".into(),
                     why: format!("{}: {why}", path.display()),
                 })?)
@@ -153,6 +161,11 @@ pub(super) fn mounts(
 /// Whether every role may mount this host path read-only.
 pub(super) fn is_built_in(path: &Path) -> bool {
     [SERVICES_PROGRAM, LOCALTIME, TIMEZONE].map(Path::new).contains(&path)
+}
+
+/// Whether an elevated task may mount this host path read-only. Its role could already be root on the node.
+pub(super) fn is_for_exporters(path: &Path) -> bool {
+    ["/", "/proc", "/sys"].map(Path::new).contains(&path)
 }
 
 /// The node's `/etc/localtime` or `/etc/timezone`. Many distributions lack the latter, and an empty former means UTC.
