@@ -74,8 +74,12 @@ fn key<'a>(framework: &str, labels: impl DoubleEndedIterator<Item = &'a str>) ->
     labels.rev().fold(format!("{framework}."), |key, label| key + label + ".")
 }
 
-fn stable_key(network: u64, name: &str) -> String {
-    format!("{network}.{}", stable::address(network, name))
+fn stable_key(network: u64, scope: Option<&str>, name: &str) -> String {
+    format!("{network}.{}", stable::address(network, scope, name))
+}
+
+fn scope_of(task: &TaskRecord) -> Option<&str> {
+    stable::scope(task.member.as_ref()?)
 }
 
 /// The first label of a task's own name.
@@ -116,7 +120,9 @@ fn keys(id: u64, record: &Record) -> Vec<(Kind, String)> {
                     .map(|alias| (Kind::Alias, key(&member.network.to_string(), alias.split('.'))))
             });
             let stable = task.member.iter().flat_map(|it| {
-                it.stable_names.iter().map(|name| (Kind::Stable, stable_key(it.network, name)))
+                it.stable_names
+                    .iter()
+                    .map(|name| (Kind::Stable, stable_key(it.network, stable::scope(it), name)))
             });
             in_domain.filter(|_| !task.framework.is_empty()).chain(aliases).chain(stable).collect()
         }
@@ -235,20 +241,28 @@ impl Zone {
     fn stable(&self, network: u64, name: &str, client: IpAddr) -> Option<IpAddr> {
         let has_name =
             |task: &TaskRecord| task.member.iter().flat_map(|it| &it.stable_names).any(|it| it == name);
-        let holders = self.tasks(Kind::Stable, &stable_key(network, name));
+        let mut serving = self.tasks(Kind::Alias, &key(&network.to_string(), name.split('.')));
+        // A project's `db` is its own, whatever other projects offer in the network that they share.
+        let own = self.networks.options(client).and_then(|it| it.scope());
+        let reached = serving.iter().filter(|(_, it)| self.networks.share_segment(client, own_address(it)));
+        let mut scopes = [own].into_iter().chain(reached.map(|(_, it)| scope_of(it)));
+        let (scope, holders) = scopes.find_map(|scope| {
+            let holders = self.tasks(Kind::Stable, &stable_key(network, scope, name));
+            (!holders.is_empty()).then_some((scope, holders))
+        })?;
         let (_, oldest) = holders.first()?;
         if holders.iter().any(|(_, task)| own_address(task) == client && has_name(task)) {
             return Some(client);
         }
         // Names whose addresses collide resolve to their instances. So does one that also has tasks without a stable address,
         // or in other segments.
-        let serving = self.tasks(Kind::Alias, &key(&network.to_string(), name.split('.')));
+        serving.retain(|(_, it)| scope_of(it) == scope);
         let is_uniform = holders.iter().chain(&serving).all(|(_, task)| {
             has_name(task)
                 && task.role == oldest.role
                 && self.networks.share_segment(client, own_address(task))
         });
-        is_uniform.then(|| stable::address(network, name).into())
+        is_uniform.then(|| stable::address(network, scope, name).into())
     }
 
     /// As [`lookup`](Self::lookup), and with the aliases of the named network that `client` is in.

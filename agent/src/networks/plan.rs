@@ -152,9 +152,10 @@ fn stable(records: &BTreeMap<u64, Record>, plan: &Plan, lost: &BTreeSet<u64>) ->
         let Some(subnet) = local.get(&member.network) else { continue };
         for name in &member.stable_names {
             stable.tasks.insert(member.address);
-            let address = super::stable::address(member.network, name);
+            let scope = super::stable::scope(member);
+            let address = super::stable::address(member.network, scope, name);
             named.entry((*subnet, address)).or_default().push((
-                (name, &task.role),
+                (name, scope, &task.role),
                 task.preference_without(lost),
                 member,
             ));

@@ -97,6 +97,12 @@ fn task_record(registry: &Registry, domains: &Domains, launch: LaunchId) -> Opti
     let (domain, floating) = domains.get(&task.framework).map_or(("", &[][..]), |it| (&it.0, &it.1));
     let agent = registry.agent(task.agent)?;
     let mut record = TaskRecord::of(task, agent.info.address?, domain, agent.is_silent())?;
+    if let Some(member) = &mut record.member
+        && !registry.network(member.network).is_some_and(is_of_one_team)
+    {
+        // A static address takes the connections of the whole network, also those that are meant for a machine outside it.
+        member.stable_names.retain(|name| name.parse::<std::net::Ipv4Addr>().is_err());
+    }
     let may_declare =
         |it: &FloatingVip| matches!(&it.target, VipTarget::Role(role) if role == record.role.as_str());
     for (_, port) in record.ports.iter_mut().chain(record.member.iter_mut().flat_map(|it| &mut it.ports)) {
@@ -109,6 +115,10 @@ fn task_record(registry: &Registry, domains: &Domains, launch: LaunchId) -> Opti
         port.vips.truncate(VIPS_MAX);
     }
     Some(Record::Task(record))
+}
+
+fn is_of_one_team(network: &proffer_types::network::NamedNetwork) -> bool {
+    network.roles.iter().all(|role| *role != proffer_types::Role::star() && role.team() == network.team())
 }
 
 fn floating_vips(registry: &Registry, framework: FrameworkId) -> Vec<FloatingVip> {

@@ -70,6 +70,12 @@ impl NetworkOptions {
         self.internal || !self.segments.is_empty() || !self.loopback_ports.is_empty()
     }
 
+    /// The `SCOPE` of its first segment that is named `SCOPE::NAME`. Tasks of different scopes can have the same alias, each with a stable
+    /// address of its own.
+    pub fn scope(&self) -> Option<&str> {
+        self.segments.iter().find_map(|it| Some(it.split_once("::")?.0))
+    }
+
     pub fn is_in(&self, segment: &str) -> bool {
         self.segments.contains(segment) || (self.segments.is_empty() && segment == DEFAULT_SEGMENT)
     }

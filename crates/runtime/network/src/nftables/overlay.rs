@@ -88,6 +88,17 @@ impl Table {
         commit(socket, batch)
     }
 
+    /// The stable addresses outside of their range, each with its network and that network's link. For other networks they are ordinary
+    /// addresses.
+    fn static_addresses(&self) -> impl Iterator<Item = (Ipv4Net, Ipv4Net, &str)> {
+        let outside = self.backends.keys().filter(|(_, address)| !STABLE_RANGE.contains(address));
+        outside.filter_map(|&(subnet, address)| Some((address.into(), subnet, self.link_of(subnet)?)))
+    }
+
+    fn link_of(&self, subnet: Ipv4Net) -> Option<&str> {
+        self.links.iter().find(|(own, _)| *own == subnet).map(|(_, link)| link.as_str())
+    }
+
     fn chain<'a>(
         &'a self,
         batch: &'a mut Messages,
@@ -124,6 +135,9 @@ impl Table {
             chain.add(|it| {
                 it.listed(Source, false, SEPARATE).listed(Destination, false, SEPARATE).verdict(Accept)
             });
+            for (address, ..) in self.static_addresses().filter(|(_, own, _)| own == subnet) {
+                chain.add(|it| it.address(FirstDestination, true, address).verdict(Drop));
+            }
             // To a published port.
             chain.add(|it| {
                 it.redirected(true)
@@ -213,6 +227,9 @@ impl Table {
             chain.add(|it| {
                 it.link(Way::In, true, link).address(Destination, true, STABLE_RANGE).verdict(Drop)
             });
+        }
+        for (address, _, link) in self.static_addresses() {
+            chain.add(|it| it.link(Way::In, true, link).address(Destination, true, address).verdict(Drop));
         }
         // Another machine that routes through this node is not one of the `nodes`.
         chain.add(|it| {
@@ -305,16 +322,21 @@ impl Table {
                 chain.add(|it| it.link(Way::In, true, link).redirect(&redirect));
             }
         }
-        chain.add(|it| it.address(Destination, false, STABLE_RANGE).verdict(Accept));
-        for ((subnet, address), backends) in &self.backends {
-            let Some((_, link)) = self.links.iter().find(|(own, _)| own == subnet) else { continue };
-            for (backend, left) in backends.iter().zip((1..=backends.len() as u32).rev()) {
-                chain.add(|it| {
-                    it.address(Destination, true, (*address).into())
-                        .link(Way::In, true, link)
-                        .one_in(left)
-                        .send_to(*backend)
-                });
+        for is_stable in [false, true] {
+            if is_stable {
+                chain.add(|it| it.address(Destination, false, STABLE_RANGE).verdict(Accept));
+            }
+            for (&(subnet, address), backends) in &self.backends {
+                let link = self.link_of(subnet).filter(|_| STABLE_RANGE.contains(&address) == is_stable);
+                let Some(link) = link else { continue };
+                for (backend, left) in backends.iter().zip((1..=backends.len() as u32).rev()) {
+                    chain.add(|it| {
+                        it.address(Destination, true, address.into())
+                            .link(Way::In, true, link)
+                            .one_in(left)
+                            .send_to(*backend)
+                    });
+                }
             }
         }
         let mut chain = self.chain(batch, "out", "nat", NF_INET_POST_ROUTING, NF_IP_PRI_NAT_SRC);
@@ -327,6 +349,11 @@ impl Table {
             });
         }
         chain.add(|it| it.address(FirstDestination, true, STABLE_RANGE).verdict(Accept));
+        for (address, subnet, _) in self.static_addresses() {
+            chain.add(|it| {
+                it.address(FirstDestination, true, address).address(Source, true, subnet).verdict(Accept)
+            });
+        }
         // Applications trust only proxies in private ranges, so those come from the subnet's first address, which no task
         // gets. The server's node translates, and other nodes need not know.
         for network in &self.networks {

@@ -80,7 +80,7 @@ pub struct Isolation {
 /// The stable addresses that this node's containers can use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stable {
-    /// Where new connections go, by the clients' subnet and the address.
+    /// Where new connections go, by the clients' subnet and the address. A static address is outside of [`STABLE_RANGE`].
     pub backends: BTreeMap<(Ipv4Net, Ipv4Addr), Vec<Ipv4Addr>>,
     /// The tasks whose established connections are kept.
     pub tasks: BTreeSet<Ipv4Addr>,
@@ -375,10 +375,15 @@ impl Overlay {
             let routed = BTreeSet::from_iter(
                 stable.backends.iter().flat_map(|((_, address), all)| all.iter().map(|it| (*address, *it))),
             );
+            let keys = stable.backends.keys().chain(self.cleaned.backends.keys());
+            let fixed = BTreeSet::from_iter(keys.filter(|(_, address)| !STABLE_RANGE.contains(address)));
             crate::conntrack::forget_where(socket, |it| {
+                let is_static = |(subnet, address): &&(Ipv4Net, Ipv4Addr)| {
+                    *address == it.destination && subnet.contains(&it.client)
+                };
                 let is_kept = routed.contains(&(it.destination, it.server))
                     || (it.is_established && stable.tasks.contains(&it.server));
-                STABLE_RANGE.contains(&it.destination)
+                (STABLE_RANGE.contains(&it.destination) || fixed.iter().any(is_static))
                     && !is_kept
                     && blocks.iter().any(|block| block.contains(&it.client))
             })?;
