@@ -109,6 +109,7 @@ pub fn container_spec(order: &LaunchOrder, instance: InstanceId, place: Place<'_
         mounted: Mounted::default(),
         listeners: listeners(order),
         named: None,
+        network_owner: None,
         devices: Devices::default(),
         privileges,
         files: None,

@@ -25,6 +25,7 @@ mod needs;
 mod offer;
 mod revocable;
 mod session;
+mod shared_networks;
 mod shutdown;
 mod task;
 mod updates;
@@ -160,6 +161,8 @@ pub struct Core {
     links: BTreeMap<LaunchId, Link>,
     /// The held tasks of each executor. The executor itself may be gone.
     tasks_of: BTreeMap<LaunchId, BTreeSet<LaunchId>>,
+    /// The launches that use another one's network.
+    guests: BTreeSet<LaunchId>,
     volumes: Volumes,
     devices: devices::Devices,
     lending: revocable::Lending,
@@ -213,6 +216,7 @@ impl Core {
             held: BTreeMap::new(),
             links: BTreeMap::new(),
             tasks_of: BTreeMap::new(),
+            guests: BTreeSet::new(),
             volumes: Volumes::default(),
             devices: devices::Devices::default(),
             lending: revocable::Lending::default(),
@@ -618,6 +622,7 @@ impl Core {
         if task.is_executor() {
             self.end_tasks_of(launch, &status);
         }
+        self.stop_guests_of(launch);
         if forget { self.finish_forget(launch) } else { self.say(launch, status) }
     }
 
@@ -661,6 +666,7 @@ impl Core {
 
     fn hold(&mut self, order: LaunchOrder) {
         let launch = order.launch;
+        self.guests.extend((!order.spec.options.network_of.is_empty()).then_some(launch));
         let task = Task::new(Some(order), Phase::Staged);
         if let Some(executor) = task.executor() {
             self.tasks_of.entry(executor).or_default().insert(launch);
@@ -672,6 +678,7 @@ impl Core {
     /// Removes a launch. Returns the executor that ran it, if one did.
     fn let_go(&mut self, launch: LaunchId) -> Option<LaunchId> {
         let task = self.held.remove(&launch)?;
+        self.guests.remove(&launch);
         self.look_at(task.group());
         self.free_volumes(launch);
         if self.devices.granted.remove(&launch).is_some() {

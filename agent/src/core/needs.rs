@@ -45,7 +45,7 @@ impl Core {
         if !self.can_mount(&members, is_provisioned) || !is_provisioned {
             return;
         }
-        if !self.grant_devices(&members) {
+        if self.drop_without_owner(&members) || !self.grant_devices(&members) {
             return;
         }
         let instance = assign(framework);

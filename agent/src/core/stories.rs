@@ -22,6 +22,8 @@ mod executors;
 mod groups;
 #[path = "needs_stories.rs"]
 mod needs;
+#[path = "network_stories.rs"]
+mod networks;
 #[path = "offer_stories.rs"]
 mod offers;
 #[path = "revocable_stories.rs"]

@@ -343,6 +343,7 @@ impl Makers {
             dns: None,
         };
         spec.named = order.spec.membership.as_ref().map(|_| things.named.clone().unwrap_or_else(unattached));
+        spec.network_owner = core.network_owner(order);
         let (files, variables) =
             things.secrets.split_at(order.spec.container.secrets.len().min(things.secrets.len()));
         let persistent = |name: &VolumeName| {

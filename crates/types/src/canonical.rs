@@ -418,6 +418,9 @@ impl Canonical for TaskSpec {
         if docker_defaults || no_new_privileges || open_stdin {
             ((156u8, docker_defaults), (no_new_privileges, open_stdin)).encode(out);
         }
+        if !self.options.network_of.is_empty() {
+            (157u8, &self.options.network_of).encode(out);
+        }
     }
 }
 

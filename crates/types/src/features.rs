@@ -63,7 +63,7 @@ pub const HOST_ACCESS: &str = "host_access";
 pub const STATUS_BACKLOG: &str = "status_backlog";
 /// A read-only root, mount options, extra hosts, added groups and sysctls; also uploads to volumes, and reading an image's configuration.
 pub const RUN_OPTIONS: &str = "run_options";
-/// Docker's defaults for a container, an open standard input, and modes of secrets and sandbox volumes.
+/// Docker's defaults for a container, an open standard input, modes of secrets and sandbox volumes, another task's network, and forwarding sysctls.
 pub const DOCKER_DEFAULTS: &str = "docker_defaults";
 /// Its edge proxy may listen on any port that is not offered to tasks.
 pub const EDGE_ANY_PORT: &str = "edge_any_port";

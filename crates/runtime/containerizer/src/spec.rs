@@ -204,6 +204,8 @@ pub struct ContainerSpec {
     pub ports: Vec<u16>,
     /// Its place in a named network, which replaces the bridge.
     pub named: Option<NamedAddress>,
+    /// The running container that `options.network_of` names.
+    pub network_owner: Option<LaunchId>,
     /// Its devices besides the harmless ones; with isolation `linux` only.
     pub devices: Devices,
     /// The caller has checked that it may have them. An elevated container may run as any user of the node.

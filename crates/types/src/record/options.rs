@@ -27,6 +27,13 @@ const SYSCTLS: [&str; 15] = [
     "net.ipv6.conf.all.disable_ipv6",
     "net.ipv6.conf.lo.disable_ipv6",
 ];
+/// These make a router of its network namespace.
+const FORWARDING_SYSCTLS: [&str; 4] = [
+    "net.ipv4.conf.all.forwarding",
+    "net.ipv4.ip_forward",
+    "net.ipv6.conf.all.forwarding",
+    "net.ipv6.conf.default.forwarding",
+];
 
 /// `common.proto` documents the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -44,6 +51,7 @@ pub struct RunOptions {
     pub docker_defaults: bool,
     pub no_new_privileges: bool,
     pub open_stdin: bool,
+    pub network_of: String,
 }
 
 /// `common.proto` documents the fields.
@@ -93,7 +101,7 @@ impl RunOptions {
             return Err(format!("at most {ENTRIES_MAX} groups can be added, each a name or a number"));
         }
         for (name, value) in &self.sysctls {
-            if !SYSCTLS.contains(&name.as_str()) {
+            if !SYSCTLS.contains(&name.as_str()) && !FORWARDING_SYSCTLS.contains(&name.as_str()) {
                 return Err(format!("a container cannot set the sysctl {name}"));
             }
             if value.is_empty() || !value.bytes().all(|c| c.is_ascii_digit() || b" \t,-".contains(&c)) {
@@ -103,11 +111,23 @@ impl RunOptions {
         if !self.architecture.is_empty() && features::of_architecture(&self.architecture).is_none() {
             return Err("the architecture must be amd64 or arm64".into());
         }
+        if !self.network_of.is_empty() && !crate::discovery::is_name(&self.network_of) {
+            return Err("network_of must be a task's DNS name".into());
+        }
         self.network.as_ref().map_or(Ok(()), |network| network.check())
     }
 
+    /// A sysctl that only an elevated task may set.
+    pub fn forwarding_sysctl(&self) -> Option<&'static str> {
+        FORWARDING_SYSCTLS.into_iter().find(|name| self.sysctls.contains_key(*name))
+    }
+
     pub(super) fn are_of_0_6(&self) -> bool {
-        self.docker_defaults || self.no_new_privileges || self.open_stdin
+        self.docker_defaults
+            || self.no_new_privileges
+            || self.open_stdin
+            || !self.network_of.is_empty()
+            || self.forwarding_sysctl().is_some()
     }
 
     /// Whether the task must not run on an agent that ignores them.

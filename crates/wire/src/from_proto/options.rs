@@ -22,6 +22,7 @@ pub(super) fn run_options(
         docker_defaults,
         no_new_privileges,
         open_stdin,
+        network_of,
     } = given.unwrap_or_default();
     let mount = |pb::MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }| MountOptions {
         subpath,
@@ -43,6 +44,7 @@ pub(super) fn run_options(
         docker_defaults,
         no_new_privileges,
         open_stdin,
+        network_of,
     };
     match options.check() {
         Ok(()) => Some(options),

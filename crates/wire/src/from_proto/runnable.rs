@@ -6,7 +6,7 @@
 use std::path::{Component, Path as FilePath};
 
 use proffer_types::container::{
-    Container, Rlimit, SECRETS_DIR, SecretFile, UserNamespace, VolumeSource, absolute,
+    Container, Network, Rlimit, SECRETS_DIR, SecretFile, UserNamespace, VolumeSource, absolute,
 };
 use proffer_types::record::TaskSpec;
 
@@ -29,6 +29,7 @@ pub(super) fn check(spec: &TaskSpec, at: &Path<'_>, problems: &mut Problems) -> 
         }
     };
     refuse(at.field("user"), user(spec));
+    refuse(at.field("run_options"), forwarding(spec).or_else(|| shared_network(spec)));
     let has_no_command = given.no_entrypoint && spec.argv.is_empty() && spec.executor.is_none();
     refuse(at.field("argv"), has_no_command.then(|| "must be given with `no_entrypoint`".into()));
     refuse(inside.field("image"), Some(&*given.image).filter(|name| !name.is_empty()).and_then(image));
@@ -90,6 +91,23 @@ fn user(spec: &TaskSpec) -> Option<String> {
     }
     let is_too_high = spec.user.split(':').any(|id| id.parse::<u64>().is_ok_and(|id| id >= IDS));
     (is_too_high && has_user_namespace(&spec.container)).then(too_high)
+}
+
+fn forwarding(spec: &TaskSpec) -> Option<String> {
+    let name = spec.options.forwarding_sysctl().filter(|_| !spec.host_access.is_elevated())?;
+    Some(format!(
+        "the sysctl {name} needs the agents' consent to privileged tasks; add the capability NET_ADMIN"
+    ))
+}
+
+fn shared_network(spec: &TaskSpec) -> Option<String> {
+    let is_plain = spec.container.network == Network::Bridge
+        && spec.container.ports.is_empty()
+        && spec.membership.is_none()
+        && spec.options.sysctls.is_empty();
+    (!spec.options.network_of.is_empty() && !is_plain).then(|| {
+        "a task in another's network must ask for a bridge network, and leave ports and sysctls to the other".into()
+    })
 }
 
 fn seccomp(also: &str) -> Option<String> {

@@ -17,6 +17,7 @@ pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
         docker_defaults,
         no_new_privileges,
         open_stdin,
+        network_of,
     } = (*options != RunOptions::default()).then(|| options.clone())?;
     let mount = |MountOptions { subpath, copy_from_image, mode, uid, gid, noexec }| pb::MountOptions {
         subpath,
@@ -38,6 +39,7 @@ pub(super) fn run_options(options: &RunOptions) -> Option<pb::RunOptions> {
         docker_defaults,
         no_new_privileges,
         open_stdin,
+        network_of,
     })
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -270,6 +271,15 @@ impl Machine {
     }
 
     fn make_network(&mut self, parts: &mut Parts) -> Result<(), Unfit> {
+        if !parts.spec.options.network_of.is_empty() {
+            let network = parts.spec.network_owner.and_then(|owner| self.network_of(owner));
+            let network = network.ok_or_else(|| Error::Refused {
+                field: "run_options.network_of".into(),
+                why: format!("{} has ended, or has no network of its own", parts.spec.options.network_of),
+            })?;
+            // For its host name. It has the owner's loopback too.
+            return Ok(parts.connect(network.into(), Some(Ipv4Addr::new(127, 0, 1, 1)))?);
+        }
         if let Some((network, address)) = self.network_of_group(parts) {
             self.attachments.join_network(&parts.spec, address)?;
             return Ok(parts.connect(network, Some(address))?);
@@ -279,6 +289,18 @@ impl Machine {
             self.attachments.network(&parts.spec).map_err(|error| Unfit { no_room: false, ..error.into() });
         let Some((network, address)) = made? else { return Ok(()) };
         Ok(parts.connect(network.into(), address)?)
+    }
+
+    /// The network of a running container, unless that is the node's. A process that is still joining the container has the node's too.
+    fn network_of(&self, owner: LaunchId) -> Option<OwnedFd> {
+        let Confinement::Cgroups(tree) = &self.confinement else { return None };
+        let node = std::fs::metadata("/proc/thread-self/ns/net").ok()?.ino();
+        let open = |pid| {
+            let network = std::fs::File::open(format!("/proc/{pid}/ns/net")).ok()?;
+            (network.metadata().ok()?.ino() != node && self.confinement.holds(owner, pid))
+                .then(|| network.into())
+        };
+        tree.group(owner).processes().ok()?.into_iter().find_map(open)
     }
 
     /// The network that a launch shares, if another member has made it. All members are prepared before any is sent.

@@ -201,6 +201,7 @@ impl Bench {
             node_files: Vec::new(),
             mounted: Default::default(),
             named: None,
+            network_owner: None,
             devices: Default::default(),
             privileges: Default::default(),
             listeners: Vec::new(),
