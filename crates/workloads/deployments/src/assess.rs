@@ -76,6 +76,8 @@ pub(crate) struct Member<'a> {
     /// It has neither the target's configuration nor the stable one.
     pub leftover: bool,
     pub draining: bool,
+    /// A service that uses its network cannot run on its agent.
+    pub misplaced: bool,
     /// It must be withdrawn and killed.
     pub doomed: bool,
     pub ending: bool,
@@ -86,6 +88,10 @@ pub(crate) struct Member<'a> {
 impl Member<'_> {
     pub(crate) fn is_active(&self) -> bool {
         !self.ending && !self.lost
+    }
+
+    fn must_move(&self) -> bool {
+        self.draining || self.misplaced
     }
 
     pub(crate) fn is_good(&self) -> bool {
@@ -203,12 +209,15 @@ pub(crate) fn assess_with<'a>(
     };
     it.classify();
     it.load_pins();
+    it.mark_misplaced(sharing);
     match it.target {
         Some(target) => it.decide(target),
         None => it.number_instances(0),
     }
     it.honour_exits();
     it.follow_directories(sharing);
+    it.follow_owner();
+    it.follow_guests(sharing);
     it
 }
 
@@ -341,7 +350,17 @@ impl<'a> Assessment<'a> {
             }
             let leftover = !current && stable != Some(own);
             let draining = !actual.draining.is_empty() && actual.draining.contains(&instance.agent);
-            let member = Member { instance, fitness, current, leftover, draining, doomed, ending, lost };
+            let member = Member {
+                instance,
+                fitness,
+                current,
+                leftover,
+                draining,
+                misplaced: false,
+                doomed,
+                ending,
+                lost,
+            };
             self.good_new += u32::from(current && member.is_good());
             self.members.push(member);
         }
@@ -370,12 +389,13 @@ impl<'a> Assessment<'a> {
             if self.continue_move(target) {
                 return;
             }
-            let calm = |it: &Member| it.current && it.is_active() && !it.draining;
+            let calm = |it: &Member| it.current && it.is_active() && !it.must_move();
             if self.members.len() == size as usize && self.members.iter().all(calm) {
                 return;
             }
             let pool = Pool { service: target, wanted: size, most: size, ceiling: bounds(size).ceiling };
-            return self.converge(pool, |it| if it.current && !it.draining { Part::New } else { Part::Old });
+            return self
+                .converge(pool, |it| if it.current && !it.must_move() { Part::New } else { Part::Old });
         }
         // A service that was removed and added again may have had other volumes.
         let stable = (self.desired.stable(self.id)).filter(|it| {
@@ -448,7 +468,7 @@ impl<'a> Assessment<'a> {
 
     pub(crate) fn want(&mut self, service: &Arc<Service>, count: u32) {
         let mut want = Want { avoided: self.desired.avoided(service, self.now), ..Want::new(service, count) };
-        for member in self.members.iter().filter(|member| !member.lost && !member.draining) {
+        for member in self.members.iter().filter(|member| !member.lost && !member.must_move()) {
             let same = member.instance.id.config() == service.last_config_change_at;
             if same { &mut want.placed } else { &mut want.others }.push(member.instance.agent);
         }

@@ -32,6 +32,7 @@ mod reserve;
 mod resident;
 mod resize;
 mod rolling;
+mod shared_networks;
 mod sharing;
 mod shortfall;
 mod spread;

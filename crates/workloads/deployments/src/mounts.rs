@@ -21,7 +21,7 @@ pub struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// The groups that mount a volume. A host directory connects its users too.
+    /// The groups that mount a volume. A host directory and a shared network connect their users too.
     pub fn all(apps: &[&'a Spec], jobs: &[&'a Spec]) -> Vec<Self> {
         let specs = [apps, jobs].concat();
         let written = BTreeSet::from_iter(specs.iter().flat_map(|it| it.pinned_directories()));
@@ -29,9 +29,13 @@ impl<'a> Group<'a> {
         for (at, spec) in specs.iter().enumerate() {
             let directories =
                 spec.shared_directories().flat_map(Path::ancestors).filter(|it| written.contains(it));
-            for key in
-                spec.mounts().map(|(name, _)| name).chain(directories.map(|it| it.display().to_string()))
-            {
+            let network = format!(
+                "network of {} {}",
+                spec.role(),
+                spec.network_of().as_ref().unwrap_or_else(|| spec.id())
+            );
+            let others = directories.map(|it| it.display().to_string()).chain([network]);
+            for key in spec.mounts().map(|(name, _)| name).chain(others) {
                 let (own, other) =
                     (root(&mut parents, at), root(&mut parents, *users.entry(key).or_insert(at)));
                 parents[own] = other;

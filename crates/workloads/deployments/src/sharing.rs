@@ -41,6 +41,8 @@ pub struct Sharing {
     ties: BTreeMap<PathId, Tie>,
     /// The services that wait for a former writer to stop.
     waits: BTreeMap<PathId, Obstacle>,
+    /// The services whose network others use.
+    pub(crate) owners: BTreeMap<PathId, crate::shared_networks::Owner>,
 }
 
 /// The representative of `at` in a union-find forest.
@@ -56,22 +58,35 @@ impl Sharing {
     pub(crate) fn new(desired: &Desired, actual: &Actual) -> Self {
         let services = desired.tree.services().values().map(Arc::as_ref);
         let services = Vec::from_iter(services.filter(|it| it.spec.shared_directories().next().is_some()));
-        Self { ties: ties(&services, desired, actual), waits: waits(&services, desired, actual) }
+        Self {
+            ties: ties(&services, desired, actual),
+            waits: waits(&services, desired, actual),
+            owners: crate::shared_networks::owners(desired, actual),
+        }
     }
 }
 
-/// The pins that a service uses, or else the agents of its volumes or instances.
-fn homes(spec: &Spec, desired: &Desired, actual: &Actual) -> BTreeSet<Pin> {
+/// The pins that a service uses, or else the agents of its volumes and `others`.
+pub(crate) fn homes_or(
+    spec: &Spec,
+    desired: &Desired,
+    actual: &Actual,
+    others: impl Iterator<Item = AgentId>,
+) -> BTreeSet<Pin> {
     let pins = desired.pins(spec.id()).iter().filter(|pin| spec.is_pinned() && pin.suits(spec));
     let mut homes =
         BTreeSet::from_iter(pins.take(spec.instances().max(1) as usize).map(|it| it.refreshed(actual)));
     if homes.is_empty() {
         let volumes = actual.volumes(spec.id()).filter(|_| spec.is_resident()).map(|(_, it)| it.agent);
         let mounted = spec.mounts().filter_map(|(name, _)| Some(actual.cluster.volumes.get(&name)?.agent));
-        let agents = volumes.chain(mounted).chain(actual.instances(spec.id()).map(|it| it.agent));
+        let agents = volumes.chain(mounted).chain(others);
         homes.extend(agents.filter_map(|id| actual.agent(id)).map(Pin::on).filter(|pin| pin.suits(spec)));
     }
     homes
+}
+
+fn homes(spec: &Spec, desired: &Desired, actual: &Actual) -> BTreeSet<Pin> {
+    homes_or(spec, desired, actual, actual.instances(spec.id()).map(|it| it.agent))
 }
 
 fn ties(services: &[&Service], desired: &Desired, actual: &Actual) -> BTreeMap<PathId, Tie> {
@@ -143,7 +158,7 @@ fn ties(services: &[&Service], desired: &Desired, actual: &Actual) -> BTreeMap<P
 }
 
 /// The agents with room for a whole group, or else those that could run each member. `None` if there are neither.
-fn candidates<'a>(
+pub(crate) fn candidates<'a>(
     group: impl Iterator<Item = &'a Service>,
     actual: &Actual,
 ) -> Option<Arc<BTreeSet<AgentId>>> {

@@ -7,9 +7,9 @@ use std::str::FromStr;
 use proffer_types::container::{Rlimit, RlimitValue, Volume, VolumeSource};
 
 use crate::invalid::quote;
-use crate::{Docker, Parameter};
+use crate::{Docker, Parameter, PathId, Spec};
 
-const SUPPORTED: &str = "entrypoint, env, label, hostname, user, group-add, workdir, ulimit, memory-swap, stop-signal, pids-limit, cpuset-cpus, volume, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, dns, dns-search, dns-option, sysctl, platform, tty, interactive, security-opt, docker-defaults and file-mode";
+const SUPPORTED: &str = "entrypoint, env, label, hostname, user, group-add, workdir, ulimit, memory-swap, stop-signal, pids-limit, cpuset-cpus, volume, tmpfs, shm-size, device, cap-add, cap-drop, pid, read-only, add-host, dns, dns-search, dns-option, sysctl, platform, tty, interactive, security-opt, network, docker-defaults, file-mode and entrypoint-args";
 const SIGNALS: [(&str, u32); 9] = [
     ("HUP", 1),
     ("INT", 2),
@@ -87,6 +87,10 @@ pub struct DockerOptions {
     pub docker_defaults: bool,
     /// `file-mode`, which it lacks too: the mode and the owner of a configuration file, a secret or a directory of the sandbox.
     pub file_modes: Vec<Tmpfs>,
+    /// `entrypoint-args`, likewise: how many of the arguments belong to the entrypoint, and so stay when a run replaces the command.
+    pub entrypoint_args: usize,
+    /// `network` is `container:` and this service.
+    pub network_of: Option<PathId>,
 }
 
 /// A directory in memory.
@@ -212,6 +216,10 @@ impl DockerOptions {
             "cap-add" => self.cap_add.push(value.clone()),
             "cap-drop" => self.cap_drop.push(value.clone()),
             "read-only" => self.read_only = flag()?,
+            "network" => {
+                self.network_of = Some(network_owner(value).ok_or_else(|| expected("container:/SERVICE"))?)
+            }
+            "entrypoint-args" => self.entrypoint_args = value.parse().map_err(|_| expected("a number"))?,
             "tty" => self.tty = flag()?,
             "interactive" => self.interactive = flag()?,
             "docker-defaults" => self.docker_defaults = flag()?,
@@ -299,6 +307,19 @@ fn signal(text: &str) -> Option<u32> {
     let upper = text.to_ascii_uppercase();
     let named = SIGNALS.iter().find(|(name, _)| *name == upper.trim_start_matches("SIG"));
     named.map(|(_, number)| *number).or_else(|| text.parse().ok()).filter(|number| (1..=64).contains(number))
+}
+
+fn network_owner(value: &str) -> Option<PathId> {
+    let id = value.strip_prefix("container:").filter(|it| it.starts_with('/'))?;
+    PathId::parse(id, &PathId::root()).ok().filter(|it| !it.is_root())
+}
+
+impl Spec {
+    /// The service whose network its instances use.
+    pub fn network_of(&self) -> Option<PathId> {
+        let parameters = &self.as_app()?.docker()?.parameters;
+        network_owner(&parameters.iter().rfind(|it| it.key == "network")?.value)
+    }
 }
 
 fn tmpfs(text: &str) -> Option<Tmpfs> {

@@ -10,6 +10,7 @@ mod placement;
 mod projects;
 mod properties;
 mod resident;
+mod shared_networks;
 mod sharing;
 mod sizing;
 mod storage;

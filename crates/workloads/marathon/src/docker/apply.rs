@@ -42,6 +42,10 @@ impl DockerOptions {
         options.no_new_privileges = self.docker_defaults && self.no_new_privileges;
         options.open_stdin = self.interactive && !self.tty;
         container.terminal |= self.tty;
+        if let Some(owner) = &self.network_of {
+            let name = proffer_types::discovery::names_of_path(owner.as_str()).pop();
+            options.network_of = name.ok_or("network: that service has no DNS name")?;
+        }
         if !self.docker_defaults && !self.file_modes.is_empty() {
             return Err("file-mode: needs docker-defaults; add that parameter".into());
         }
