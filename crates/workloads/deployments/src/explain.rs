@@ -19,10 +19,13 @@ pub fn explain(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Exp
     let pin = service.pin_note().filter(|_| explanation.cause == Cause::None);
     let sharing =
         service.sharing_note().filter(|_| matches!(explanation.cause, Cause::None | Cause::NoAgentFits));
+    let anonymous = anonymous_note(&service)
+        .filter(|_| matches!(explanation.cause, Cause::None | Cause::AgentUnreachable | Cause::Volume));
     for note in scaling(&service)
         .into_iter()
         .chain(pin)
         .chain(sharing)
+        .chain(anonymous)
         .chain(service.drain_note())
         .chain(service.move_note())
     {
@@ -105,6 +108,17 @@ pub(crate) fn explain_assessed(
         missing: service.size().saturating_sub(good),
         ..explanation
     }
+}
+
+/// An image's `VOLUME` ties a service to its agent although its file has no volume.
+fn anonymous_note(service: &Assessment) -> Option<String> {
+    let spec = &service.target?.spec;
+    let is_only_tie =
+        spec.mounts().next().is_none() && !spec.is_pinned() && spec.claims().all(|it| it.is_anonymous());
+    let path = spec.claims().next().filter(|_| is_only_tie)?.path;
+    Some(format!(
+        "Its anonymous volume at {path} ties it to one agent; if that holds no data, list the path under tmpfs."
+    ))
 }
 
 struct Explainer<'a> {
