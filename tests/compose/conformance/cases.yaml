@@ -138,7 +138,7 @@ networks:
   subnet: {ipam: {driver: default, config: [{subnet: 172.29.1.0/24, ip_range: 172.29.1.0/25, gateway: 172.29.1.1}]}}
 ---
 services:
-  static-address: {image: probe, networks: {static: {ipv4_address: 172.29.2.9}}, command: [address 172.29.2.9]}
+  static-address: {image: probe, networks: {static: {ipv4_address: 172.29.2.9}}, command: [address 172.29.2.9, serve 80 static, reach 172.29.2.9]}
 networks:
   static: {ipam: {config: [{subnet: 172.29.2.0/24}]}}
 ---
@@ -264,3 +264,9 @@ services:
   reserved-addresses: {image: probe}
 networks:
   default: {ipam: {options: {a: b}, config: [{subnet: 172.29.3.0/24, aux_addresses: {router: 172.29.3.2}}]}}
+---
+x-resolve-only: true
+services:
+  outward: {image: probe, networks: [default, proxy], cap_add: [NET_ADMIN], sysctls: [net.ipv4.ip_forward=1]}
+networks:
+  proxy: {external: {name: edge}}

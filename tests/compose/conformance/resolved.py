@@ -13,7 +13,8 @@ from harness import FAILURES, run
 from sides import Proffer
 
 VARIABLES = ["$SET", "${SET}", "${UNSET}", "${EMPTY:-default}", "${EMPTY-default}", "${UNSET-$SET}", "${SET:+other}", "${UNSET:-${EMPTY:-a b}}", "$$SET", "a$SET-b"]
-SCALARS = ["plain", "two words", "1.10", "010", "1e3", "0x1f", "true", "yes", "no", "null", '""', "'it''s'", '"a\\tb"', "a=b", "2024-01-02", "é"]
+DATE, EXPANDED_DATE = "2024-01-02", "2024-01-02 00:00:00 +0000 UTC"
+SCALARS = ["plain", "two words", "1.10", "010", "1e3", "0x1f", "true", "yes", "no", "null", '""', "'it''s'", '"a\\tb"', "a=b", DATE, "é"]
 DOTENV = ["SET=value", "SET='a $b'", 'SET="a\\nb"', "export SET=value # comment", "SET = spaced", "SET=a#b", "OTHER=x\nSET=${OTHER}y", "SET: colon"]
 # The alternatives for each key, as YAML. `V` stands for a random value.
 KEYS = {
@@ -22,7 +23,7 @@ KEYS = {
     "command": ['"run V"', '[run, "V"]', "run 'a b' c\\ d", "[]", '""'],
     "entrypoint": ["/bin/sh -c", '[init, "V"]'],
     "ports": ["[80]", '["8080:80", "8081:81/udp"]', '["9000-9001:90-91"]', '["127.0.0.1:5432:5432"]', "[{target: 80, published: 8080}]"],
-    "volumes": ["[data:/data]", '["data:/data:ro", /anonymous]', "[./app.env:/data/../etc/app.env:ro]", "[{type: volume, source: data, target: /other/}]"],
+    "volumes": ["[data:/data]", '["data:/data:ro", /anonymous]', "[./base.yaml:/data/../etc/base.yaml:ro]", "[{type: volume, source: data, target: /other/}]"],
     "tmpfs": ["/run", '[/tmp, "/cache:size=1m"]'],
     "env_file": ["app.env", "[app.env, {path: missing, required: false}]"],
     "extra_hosts": ['["a:10.0.0.1"]', '["b=10.0.0.2"]', "{a: 10.0.0.3}"],
@@ -98,10 +99,10 @@ def compare(side: Proffer, directory: Path, resolved: str | None) -> tuple[dict[
     own, _ = side.convert(directory)
     if resolved is None:
         return {"resolved/invalid": "refused"}, {"resolved/invalid": "refused" if own is None else "accepted"}
-    (directory / "resolved.yaml").write_text(resolved)
+    (directory / "resolved.yaml").write_text(resolved.replace(EXPANDED_DATE, f'"{DATE}"'))
     both = [side.convert(directory, "resolved.yaml")[0], own]
     theirs, ours = ({"resolved/accepted": json.dumps(it is not None), **dict(leaves(it or {}, "resolved"))} for it in both)
-    return theirs, ours
+    return theirs | ({"resolved/date": EXPANDED_DATE} if EXPANDED_DATE in resolved else {}), ours
 
 
 def specification() -> Any:

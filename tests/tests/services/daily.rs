@@ -2,6 +2,7 @@
 
 mod apply;
 mod docker;
+mod docker_networks;
 mod inside;
 mod jobs;
 mod projects;

@@ -14,7 +14,7 @@ pub(crate) fn parameter() -> Value {
     json!({"key": "docker-defaults", "value": "true"})
 }
 
-fn are_in(app: &Value) -> bool {
+pub(crate) fn are_in(app: &Value) -> bool {
     app["container"]["docker"]["parameters"].as_array().is_some_and(|all| all.contains(&parameter()))
 }
 

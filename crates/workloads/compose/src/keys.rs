@@ -114,25 +114,24 @@ pub(crate) const AUTOSCALE: Keys =
     Keys { known: "min max cpu mem window", ignored: &[], refused: &[("memory", "write mem")] };
 
 pub(crate) const ATTACHMENT: Keys = Keys {
-    known: "aliases priority gw_priority",
+    known: "aliases priority gw_priority ipv4_address",
     ignored: &[],
     refused: &[
-        (
-            "ipv4_address ipv6_address link_local_ips mac_address",
-            "remove it, and reach the service by its name",
-        ),
+        ("ipv6_address link_local_ips mac_address", "remove it, and reach the service by its name"),
         ("driver_opts interface_name", REMOVE),
     ],
 };
 
 pub(crate) const NETWORK: Keys = Keys {
-    known: "name driver attachable enable_ipv4 internal",
-    ignored: &[("labels", "networks have no labels")],
-    refused: &[
-        ("external", "remove it, or name the network in each service's x-proffer.networks"),
-        ("ipam", "remove it: the subnet comes from the cluster's pool"),
-        ("driver_opts enable_ipv6", REMOVE),
+    known: "name driver attachable enable_ipv4 internal external",
+    ignored: &[
+        ("labels", "networks have no labels"),
+        (
+            "ipam",
+            "tasks get addresses from the cluster's pool, so trust that range wherever the files name this subnet",
+        ),
     ],
+    refused: &[("driver_opts enable_ipv6", REMOVE)],
 };
 
 pub(crate) const MOUNT: Keys = Keys {
@@ -150,7 +149,7 @@ pub(crate) const VOLUME: Keys = Keys {
     ignored: &[("labels", "volumes have no labels")],
     refused: &[(
         "driver_opts",
-        "mount the storage on the agents, and write `o: bind` and its path as `device`",
+        "remove it, or mount the storage on the agents and write `o: bind` and its path as `device`",
     )],
 };
 pub(crate) const VOLUME_EXTENSION: Keys = only("size");

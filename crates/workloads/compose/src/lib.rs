@@ -121,8 +121,10 @@ pub struct Project {
     pub group: PathId,
     /// Its name before `_` and `.` were replaced.
     pub spelling: String,
-    /// The network that its services join, unless all have a `network_mode`.
+    /// Its own network, unless all services have a `network_mode`, or one joins an external network.
     pub network: Option<String>,
+    /// The existing network that its services join instead.
+    pub external_network: Option<String>,
     /// The values to upload, by their names in the project's role.
     pub secrets: BTreeMap<String, SecretValue>,
     /// Each must be complete before the next starts. The last one deploys.
@@ -190,6 +192,7 @@ impl Project {
             optional: self.optional.clone(),
             inactive: self.inactive.clone(),
             has_network: self.network.is_some(),
+            external_network: self.external_network.clone(),
             volumes: self.volumes.iter().map(|(name, it)| (name.clone(), wanted(it))).collect(),
             adopt: self.adopt.clone(),
             secrets: self.secrets.clone(),

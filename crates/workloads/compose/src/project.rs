@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use proffer_marathon::PathId;
+use proffer_marathon::{PathId, labels};
 use proffer_types::canonical::digest;
 use proffer_types::text::hex;
 use serde_json::Value;
@@ -15,7 +15,7 @@ use crate::order::{Graph, Services, Stage};
 use crate::service::Service;
 use crate::storage::{Sources, resolve};
 use crate::variables::{Values, Variables};
-use crate::{Entry, Host, Input, Project, Refusals, Step, dotenv, keys, network};
+use crate::{Entry, Host, Input, Project, Refusals, Step, defaults, dotenv, keys, network};
 
 const NAME_VARIABLE: &str = "COMPOSE_PROJECT_NAME";
 const SERVICES_MAX: usize = 500;
@@ -34,8 +34,7 @@ pub(crate) struct Context<'a> {
     pub(crate) sources: Sources,
     /// The path of the field that has each published port.
     pub(crate) port_users: BTreeMap<proffer_marathon::FixedPort, String>,
-    /// Whether the services use several networks.
-    pub(crate) has_segments: bool,
+    pub(crate) network: network::Joined,
     pub(crate) project: Project,
 }
 
@@ -105,6 +104,7 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
     let mut merged = loader.load(documents, &input.directory, &variables, 0)?;
     crate::image::inherit_health_checks(&mut merged, input);
     crate::shorthands::expand(&mut merged, input, notes);
+    crate::shorthands::expand_network_modes(&mut merged);
 
     let root = Field::root(&merged, notes);
     keys::PROJECT.check(&root);
@@ -128,7 +128,7 @@ fn read(input: &Input, host: &dyn Host, notes: &Notes) -> Option<Project> {
         input,
         sources: Sources::default(),
         port_users: BTreeMap::new(),
-        has_segments: false,
+        network: network::Joined::default(),
         project: Project { group, spelling: name.trim_matches('/').to_lowercase(), ..Project::default() },
     };
     context.private = private_files(&merged).map(|path| context.path(path)).chain(loader.env_files).collect();
@@ -170,7 +170,7 @@ fn name(input: &Input, documents: &[Value], variables: &Variables<'_>) -> String
 }
 
 /// A dot is replaced too, because it separates the groups in a job's id.
-fn id(name: &str, group: &PathId) -> Option<PathId> {
+pub(crate) fn id(name: &str, group: &PathId) -> Option<PathId> {
     PathId::parse(&name.to_lowercase().replace(['_', '.'], "-"), group).ok().filter(|id| id != group)
 }
 
@@ -228,12 +228,23 @@ fn ids<'a>(group: &PathId, services: &Services<'a>) -> BTreeMap<&'a str, PathId>
     ids
 }
 
+/// Scaling is no update, although it can change the default restart policy.
+fn update_digest(mut app: Value) -> String {
+    app["instances"].take();
+    if defaults::are_in(&app)
+        && let Some(all) = app["labels"].as_object_mut()
+    {
+        all.remove(labels::RESTART);
+    }
+    hex(&digest(&app.to_string()))
+}
+
 fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
     let all = context.root.get("services");
     let (ids, graph) = (ids(&context.project.group, services), Graph::new(services, &all));
     let aliases = network::aliases(services);
     context.sources = Sources::of(context, services, &ids);
-    context.project.network = network::of_project(context, services);
+    network::choose(context, services);
     let is_awaited = |name: &str| graph.jobs.iter().any(|job| graph.awaits_health.contains(&(job, name)));
     let only_started =
         services.iter().filter(|(name, service)| has_health_check(service) && !is_awaited(name));
@@ -258,12 +269,9 @@ fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
             Stage::Apps(names) => {
                 let app = |name| {
                     let followed = graph.follows.range((name, "")..).take_while(|(own, _)| *own == name);
-                    let mut app = service(name)
+                    let app = service(name)
                         .app(context, &Vec::from_iter(followed.filter_map(|(_, other)| digests.get(other))));
-                    // Scaling is no update.
-                    let instances = app["instances"].take();
-                    digests.insert(name, hex(&digest(&app.to_string())));
-                    app["instances"] = instances;
+                    digests.insert(name, update_digest(app.clone()));
                     app
                 };
                 Step::Deploy(names.into_iter().map(app).collect())
@@ -278,8 +286,7 @@ fn translate_services<'a>(context: &mut Context<'a>, services: &Services<'a>) {
         };
         context.project.steps.push(step);
     }
-    if context.project.apps().any(|app| app["labels"].get(proffer_marathon::labels::LOOPBACK_PORTS).is_some())
-    {
+    if context.project.apps().any(|app| app["labels"].get(labels::LOOPBACK_PORTS).is_some()) {
         for service in services.values().filter(|it| network::mode(it) == network::Mode::Host) {
             service.get("network_mode").warn("does not reach the project's loopback ports, and cannot listen below port 1024; remove it, publish the service's ports, and use the other services' names");
         }

@@ -108,7 +108,11 @@ impl Service<'_> {
         }
         let deploy = field.get("deploy");
         let constraints = swarm::constraints(&deploy, false);
-        let strategy = swarm::update(&deploy, instances.unwrap_or(1), &mut labels);
+        let mut strategy = swarm::update(&deploy, instances.unwrap_or(1), &mut labels);
+        // Two versions would listen on the same ports.
+        if network::owner(field).is_some() {
+            strategy = Some(json!({"minimumHealthCapacity": 0, "maximumOverCapacity": 0}));
+        }
         // Two versions must not write to the same files.
         let has_data = volumes.iter().any(|it| {
             it["persistent"].is_object()
@@ -209,7 +213,7 @@ impl Service<'_> {
             }
         }
         if mode == Mode::Project && extension.value.pointer(&format!("{pointer}/networks")).is_none() {
-            set_network(&mut definition, json!({"mode": "container", "name": context.short_name}));
+            set_network(&mut definition, json!({"mode": "container", "name": context.network.name}));
         }
         let is_named = definition.pointer(&format!("{pointer}/networks/0/name")).is_some();
         if let (true, Some(Value::Object(labels))) =
@@ -266,6 +270,7 @@ impl Service<'_> {
         }
         let mut parameters = Parameters::of(field, defaults);
         context.warn_of_limits(field);
+        network::join_owner(context, field, is_job, &mut parameters);
         let keeps_anonymous = !is_job && !is_stateless(field);
         let Storage { volumes, files, copied_dirs, mut created_dirs, secrets, mounts, content, .. } =
             Storage::of(context, field, self.id, (defaults, keeps_anonymous), &mut parameters);
@@ -273,6 +278,9 @@ impl Service<'_> {
         if let Some(entrypoint) = command::arguments(&field.get("entrypoint")) {
             let mut words = entrypoint.into_iter();
             let program = words.next().unwrap_or_default();
+            if words.len() > 0 && defaults == Defaults::Docker && !is_job {
+                parameters.add(&field.get("entrypoint"), "entrypoint-args", words.len().to_string());
+            }
             args = words.chain(args).collect();
             if program.is_empty() && args.is_empty() {
                 field

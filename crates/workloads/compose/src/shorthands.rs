@@ -1,4 +1,4 @@
-//! Rewrites the keys that only stand for mounts: `volumes_from`, and volumes that are bound to a directory.
+//! Rewrites the keys that only stand for others: `volumes_from`, volumes that are bound to a directory, and some network modes.
 
 use std::collections::BTreeMap;
 
@@ -25,17 +25,63 @@ pub(crate) fn expand(project: &mut Value, input: &Input, notes: &Notes) {
             // A later mount of a path replaces an earlier one.
             mounts.extend(own.cloned());
             let mounts = Vec::from_iter(mounts.into_iter().map(|it| bind(&it, &directories).unwrap_or(it)));
-            let lenders = Vec::from_iter(lenders(&service).into_iter().map(|(_, name, _)| name));
+            let lenders = Vec::from_iter(
+                lenders(&service).into_iter().map(|(_, name, _)| name).filter(|it| services.has(it)),
+            );
             rewritten.push((name.clone(), mounts, lenders));
         }
     }
     for (name, mounts, lenders) in rewritten {
         let service = &mut project["services"][name];
         service["volumes"] = mounts.into();
-        let needed = lenders.into_iter().map(|lender| (lender, json!({"condition": "service_started"})));
-        let mut all = Value::from_iter(needed);
-        crate::merge::merge(&mut all, service["depends_on"].take());
-        service["depends_on"] = all;
+        depend_on(service, lenders, &json!({"condition": "service_started"}));
+    }
+}
+
+/// The service's own conditions take precedence.
+fn depend_on(service: &mut Value, others: impl IntoIterator<Item = String>, how: &Value) {
+    let mut all = Value::from_iter(others.into_iter().map(|it| (it, how.clone())));
+    crate::merge::merge(&mut all, service["depends_on"].take());
+    service["depends_on"] = all;
+}
+
+/// `none` becomes an internal network for one service. `container:` and `service:` become the mode that they lead to.
+pub(crate) fn expand_network_modes(project: &mut Value) {
+    let Some(services) = project["services"].as_object() else { return };
+    let containers = BTreeMap::from_iter(
+        services.iter().filter_map(|(name, it)| Some((it["container_name"].as_str()?, name.as_str()))),
+    );
+    let mode = |name: &str| services.get(name)?["network_mode"].as_str();
+    let owner = |name: &&str| {
+        let mode = mode(name)?;
+        mode.strip_prefix("service:").or_else(|| containers.get(mode.strip_prefix("container:")?).copied())
+    };
+    let (mut guests, mut isolated) = (Vec::new(), Vec::new());
+    for (name, service) in services {
+        // A cycle is refused as one of dependencies.
+        let chain = Vec::from_iter(std::iter::successors(owner(&name.as_str()), owner).take(LENDERS_MAX));
+        if let [first, ..] = chain[..] {
+            let last = chain.last().copied().unwrap_or(first);
+            let own = if mode(last) == Some("host") { "host".to_owned() } else { format!("service:{last}") };
+            guests.push((name.clone(), own, services.contains_key(first).then(|| first.to_owned())));
+        } else if mode(name) == Some("none") && service["networks"].is_null() {
+            isolated.push(name.clone());
+        }
+    }
+    for (name, mode, owner) in guests {
+        let service = &mut project["services"][name];
+        service["network_mode"] = mode.into();
+        depend_on(service, owner, &json!({"condition": "service_started", "restart": true}));
+    }
+    // Another type is refused later.
+    if !matches!(project["networks"], Value::Null | Value::Object(_)) {
+        return;
+    }
+    for name in isolated {
+        let network = format!("none.{name}");
+        project["networks"][&network] = json!({"internal": true});
+        let service = &mut project["services"][name];
+        (service["network_mode"], service["networks"]) = (Value::Null, json!({network: null}));
     }
 }
 
@@ -88,6 +134,9 @@ fn borrowed(services: &Field<'_>, service: &Field<'_>, input: &Input, visited: &
                 "mount their volumes by name",
             );
             break;
+        }
+        if !services.has(&name) {
+            item.refuse(format!("there is no service {}", quote(&name)), "correct the name");
         }
         let lender = services.get(&name);
         let mut mounts = borrowed(services, &lender, input, visited);

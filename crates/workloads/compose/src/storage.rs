@@ -92,6 +92,18 @@ fn target(field: &Field<'_>, path: &str) -> Option<String> {
     Some(resolve(Path::new("/"), path).to_string_lossy().into_owned())
 }
 
+fn check_option(mount: &Field<'_>, option: &str) {
+    if matches!(option, "slave" | "rslave") {
+        mount.warn("shows the file systems that are mounted when the task starts, and no later ones");
+    } else if !NEUTRAL.contains(&option) {
+        mount.refuse(format!("the option {} is not supported", quote(option)), "remove it");
+    }
+}
+
+fn is_of_kernel(path: &Path) -> bool {
+    path.starts_with("/proc") || path.starts_with("/sys")
+}
+
 fn entries<'a>(list: &Field<'a>) -> Vec<Field<'a>> {
     let mut items = list.items();
     if items.len() > ENTRIES_MAX {
@@ -110,9 +122,7 @@ impl<'a> Mount<'a> {
             return None;
         };
         let target = target(&field, path)?;
-        for option in options.split(',').filter(|option| *option != "ro" && !NEUTRAL.contains(option)) {
-            field.refuse(format!("the option {} is not supported", quote(option)), "remove it");
-        }
+        options.split(',').filter(|option| *option != "ro").for_each(|option| check_option(&field, option));
         let kind = match source {
             None => Kind::Anonymous,
             Some(source) if is_path(source) => Kind::Bind(source.into()),
@@ -132,11 +142,7 @@ impl<'a> Mount<'a> {
         keys::BIND_OPTIONS.check(&field.get("bind"));
         keys::VOLUME_OPTIONS.check(&field.get("volume"));
         keys::TMPFS_OPTIONS.check(&field.get("tmpfs"));
-        if let Some(option) =
-            field.get("bind").get("propagation").text().filter(|it| !NEUTRAL.contains(&&**it))
-        {
-            field.refuse(format!("the option {} is not supported", quote(&option)), "remove it");
-        }
+        check_option(&field, &field.get("bind").get("propagation").text().unwrap_or_default());
         let source = field.get("source");
         let kind = match field.get("type").required("volume, bind or tmpfs")?.as_str() {
             "volume" => source.text().filter(|name| !name.is_empty()).map_or(Kind::Anonymous, Kind::Named),
@@ -206,7 +212,18 @@ fn mounts<'a>(service: &Field<'a>) -> BTreeMap<String, Mount<'a>> {
     let parsed = entries(&service.get("volumes"))
         .into_iter()
         .filter_map(|it| if it.value.is_object() { Mount::long(it) } else { Mount::short(it) });
-    parsed.map(|mount| (mount.target.clone(), mount)).collect()
+    let is_needed = |mount: &Mount<'_>| {
+        let is_same =
+            matches!(&mount.kind, Kind::Bind(source) if Path::new(source) == Path::new(&mount.target));
+        let has_own = is_same && Path::new(&mount.target).starts_with("/sys");
+        if has_own {
+            mount
+                .field
+                .warn("is ignored: the container has a /sys of its own; mount the node's at another path");
+        }
+        !has_own
+    };
+    parsed.filter(is_needed).map(|mount| (mount.target.clone(), mount)).collect()
 }
 
 /// Whether a service asks for something that persistent volumes rule out.
@@ -328,7 +345,7 @@ impl Storage {
                 }
                 Kind::Bind(source) => match local_path(context, source) {
                     Some(path) => storage.add_local(context, service, id, mount, &path),
-                    None => storage.add_host_path(mount, &context.path(source)),
+                    None => storage.add_host_path(mount, &context.path(source), defaults),
                 },
             }
         }
@@ -359,12 +376,16 @@ impl Storage {
         }
     }
 
-    fn add_host_path(&mut self, mount: &Mount<'_>, path: &Path) {
+    fn add_host_path(&mut self, mount: &Mount<'_>, path: &Path, defaults: Defaults) {
         let text = path.to_string_lossy();
         if path.ends_with("docker.sock") {
             let remedy = "remove the mount, or the service if it manages containers";
             mount.field.refuse("there is no Docker socket, because agents do not use Docker", remedy);
         } else if matches!(&*text, "/etc/localtime" | "/etc/timezone") {
+            self.volumes.push(json!({"containerPath": mount.target, "hostPath": text, "mode": "RO"}));
+        } else if defaults == Defaults::Docker && is_of_kernel(path) {
+            mount.field.warn("is read-only, and needs the agent's consent to this directory or, with pid: host, to privileged tasks");
+            self.directories.push((mount.target.clone(), false));
             self.volumes.push(json!({"containerPath": mount.target, "hostPath": text, "mode": "RO"}));
         } else {
             mount.field.warn("is a path on the agent, which must allow it with --volume-dirs; if only one agent has its data, add a placement constraint");

@@ -162,6 +162,8 @@ pub struct DeployRequest {
     pub inactive: BTreeSet<PathId>,
     /// Whether it has a network, which is named as its group.
     pub has_network: bool,
+    /// The existing network that it joins instead.
+    pub external_network: Option<String>,
     /// Those that are mounted and do not exist are created.
     pub volumes: BTreeMap<String, WantedVolume>,
     /// New entries of [`Survey::adopted`].

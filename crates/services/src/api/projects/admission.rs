@@ -289,8 +289,10 @@ impl<'a> Admission<'a> {
     }
 
     async fn check_network(&mut self) -> Result<(), Fault> {
-        let (ProjectCall { call, group, role }, name) = (self.project, self.project.group.name());
-        if !self.request.has_network {
+        let (ProjectCall { call, group, role }, external) =
+            (self.project, self.request.external_network.as_deref());
+        let name = external.unwrap_or_else(|| group.name());
+        if !self.request.has_network && external.is_none() {
             return Ok(());
         }
         let all = call.services.jobs.admin.networks().await.map_err(|error| Fault::new(503, error))?;
@@ -301,7 +303,17 @@ impl<'a> Admission<'a> {
             let cause = format!(
                 "the network {name} is shared with other teams (roles: {roles}), whose tasks could reach the project"
             );
-            return Err(Fault::conflict(cause, "choose another name for the project"));
+            let remedy = if external.is_some() {
+                "use a network of your team alone"
+            } else {
+                "choose another name for the project"
+            };
+            return Err(Fault::conflict(cause, remedy));
+        }
+        if usable.is_empty() && external.is_some() {
+            proffer_types::network::check_name(name).map_err(|why| Fault::new(422, why))?;
+            let cause = format!("the external network {name} does not exist for role {role}");
+            return Err(Fault::conflict(cause, format!("run `proffer network create {name} --role {role}`")));
         }
         if usable.is_empty() {
             call.access.require_in_role(Permission::ChangeNetworks, role)?;

@@ -21,7 +21,7 @@ fn an_included_project_has_its_own_directory_and_variables() {
     let docker = &db["container"]["docker"];
     assert_eq!(
         json!([docker["image"], docker["parameters"], db["env"], db["labels"]["PROFFER_FILE:/a"]]),
-        json!(["pg:outer", [{"key": "cap-drop", "value": "CHOWN"}], {"OWN": "1", "MORE": "2"}, "text"])
+        json!(["pg:outer", [{"key": "cap-drop", "value": "CHOWN"}, {"key": "docker-defaults", "value": "true"}], {"OWN": "1", "MORE": "2"}, "text"])
     );
 }
 

@@ -20,7 +20,7 @@ fn a_service_becomes_an_app_in_the_projects_network() {
         "cpus": 0.1, "mem": 1024, "resourceLimits": {"cpus": "unlimited", "mem": 1024},
         "taskKillGracePeriodSeconds": 90, "dependencies": [], "networks": [{"mode": "container", "name": "shop"}],
         "container": {
-            "type": "DOCKER", "docker": {"image": "postgres:17", "forcePullImage": true, "parameters": []},
+            "type": "DOCKER", "docker": {"image": "postgres:17", "forcePullImage": true, "parameters": [{"key": "docker-defaults", "value": "true"}]},
             "volumes": [],
             "portMappings": [],
         },
@@ -35,7 +35,13 @@ fn a_service_becomes_an_app_in_the_projects_network() {
     });
     assert_eq!(machine.app("my-db"), expected);
     assert_eq!(machine.app("web")["dependencies"], json!(["/shop/my-db"]));
-    assert!(machine.project().warnings.iter().all(|warning| warning.path.starts_with("services.web")));
+    let others =
+        machine.project().warnings.into_iter().filter(|warning| !warning.path.starts_with("services.web"));
+    assert_eq!(
+        Vec::from_iter(others.map(|it| it.path)),
+        ["services"],
+        "only that of the default restart policy"
+    );
     assert_eq!(machine.project().volumes["shop__volume.data"].bytes, Some(2 << 30));
 }
 
@@ -104,7 +110,7 @@ fn gpus_devices_and_privileges_are_passed_on() {
     let docker = &app["container"]["docker"];
     assert_eq!(json!([app["gpus"], docker["privileged"]]), json!([2, true]));
     let values = docker["parameters"].as_array().unwrap().iter().map(|it| it["value"].as_str().unwrap());
-    assert_eq!(Vec::from_iter(values), ["/dev/fuse:/dev/fuse", "/dev/kvm", "ALL", "host"]);
+    assert_eq!(Vec::from_iter(values), ["/dev/fuse:/dev/fuse", "/dev/kvm", "ALL", "host", "true"]);
 }
 
 #[test]
@@ -120,7 +126,10 @@ fn a_usual_gpu_service_is_accepted() {
         let app = file.app("web");
         let values =
             app["container"]["docker"]["parameters"].as_array().unwrap().iter().map(|it| &it["value"]);
-        assert_eq!(json!([app["gpus"], Vec::from_iter(values)]), json!([gpus, ["video", "7", "IPC_LOCK"]]));
+        assert_eq!(
+            json!([app["gpus"], Vec::from_iter(values)]),
+            json!([gpus, ["video", "7", "IPC_LOCK", "true"]])
+        );
     }
 }
 
@@ -139,7 +148,7 @@ fn process_settings_become_docker_parameters() {
         Vec::from_iter(parameters).join(" "),
         "workdir=/srv hostname=h stop-signal=SIGINT shm-size=67108864 pids-limit=50 ulimit=nofile=1:2 ulimit=nproc=5:5 \
          cap-add=CHOWN \
-         tmpfs=/run:size=1m tmpfs=/t:size=1024 entrypoint=/bin/app"
+         tmpfs=/run:size=1m tmpfs=/t:size=1024 entrypoint-args=1 entrypoint=/bin/app docker-defaults=true"
     );
     assert_eq!(json!([app["args"], app["container"]["type"]]), json!([["-v", "run"], "MESOS"]));
 }

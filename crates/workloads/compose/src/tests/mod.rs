@@ -3,6 +3,7 @@ mod extension;
 mod input;
 mod loading;
 mod mapping;
+mod networks;
 mod placement;
 mod reading;
 mod refusals;

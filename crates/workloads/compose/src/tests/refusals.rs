@@ -31,9 +31,10 @@ fn a_misspelled_key_a_cycle_and_an_undeclared_volume_are_refused_together() {
 fn each_unsupported_setting_of_a_service_has_its_path() {
     for (keys, path, part) in [
         ("extends: {service: a}", "extends", "no service 'a'"),
-        ("volumes_from: [a]", "volumes_from", "named volume"),
-        ("network_mode: 'service:db'", "network_mode", "by name"),
-        ("networks: {default: {ipv4_address: 10.0.0.2}}", "networks.default.ipv4_address", "by its name"),
+        ("volumes_from: [a]", "volumes_from[0]", "no service 'a'"),
+        ("network_mode: 'service:db'", "network_mode", "no service 'db'"),
+        ("network_mode: 'container:db'", "network_mode", "service:NAME"),
+        ("networks: {default: {ipv6_address: 'fd00::2'}}", "networks.default.ipv6_address", "by its name"),
         ("networks: [back]", "networks.back", "top-level networks"),
         ("container_name: a b", "container_name", "DNS name"),
         ("ipc: 'service:a'", "ipc", "pod"),
@@ -84,10 +85,10 @@ fn what_services_would_share_is_refused() {
     compose(
         "services:\n  a_b: {image: x, volumes: ['v:/v'], ports: ['8080:80'], networks: [front]}\n  \
          a-b: {image: x, volumes: ['v:/v'], ports: ['8080:81']}\n  c: {image: x, volumes: ['w:/w'], scale: 2}\n\
-         volumes: {v: {external: true}, w: {driver: nfs, driver_opts: {a: b}}}\nnetworks: {front: {external: true}}",
+         volumes: {v: {external: true}, w: {driver: nfs, driver_opts: {a: b}}}\nnetworks: {front: {driver_opts: {a: b}}}",
     )
     .assert_refused(&[
-        ("networks.front.external", "remove it"),
+        ("networks.front.driver_opts", "remove it"),
         ("services.a_b", "the id /shop/a-b"),
         ("services.a_b.ports[0]", "also published by services.a-b.ports[0]"),
 
