@@ -26,6 +26,7 @@ mod principal;
 pub mod record;
 pub mod rows;
 pub mod sealed;
+pub mod spec_text;
 #[cfg(feature = "rpc")]
 pub mod status;
 pub mod to_proto;

@@ -105,6 +105,14 @@ pub(crate) enum ServiceVerb {
     #[command(after_help = "Examples:\n  proffer service exec -it shop/api -- sh\n  \
                             proffer service exec db --instance 1 -- df -h data")]
     Exec(ServiceExecArgs),
+    /// Run a command in a new task with a service's settings, like `docker compose run`.
+    ///
+    /// The task has the service's image, variables, secrets, network, and the volumes that other tasks can mount too. It has no
+    /// ports, names or checks. This prints its output, and exits with its code.
+    #[command(
+        after_help = "Examples:\n  proffer service run-once shop/web -- ./manage.py migrate\n  proffer service run-once -it shop/web -- sh"
+    )]
+    RunOnce(Box<RunOnceArgs>),
     /// List the addresses at which a service is reached.
     Endpoints(ServiceId),
     /// Explain why a service is waiting, and what would help.
@@ -341,6 +349,36 @@ pub(crate) struct ServiceExecArgs {
     pub(crate) container: Option<String>,
     #[command(flatten)]
     pub(crate) program: ProgramArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunOnceArgs {
+    #[command(flatten)]
+    pub(crate) id: ServiceId,
+    /// Forward what is typed to the task's terminal.
+    #[arg(short, long, requires = "tty")]
+    pub(crate) interactive: bool,
+    /// Allocate a pseudo-terminal (TTY).
+    #[arg(short, long)]
+    pub(crate) tty: bool,
+    /// Print the task's id, and do not wait for it.
+    #[arg(short, long)]
+    pub(crate) detach: bool,
+    /// Set an environment variable; may be repeated. K alone forwards its value from your environment.
+    #[arg(short, long, value_name = "K=V", value_parser = parse::env)]
+    pub(crate) env: Vec<(String, String)>,
+    /// Working directory [default: the service's].
+    #[arg(short, long, value_name = "DIR", value_parser = parse::id)]
+    pub(crate) workdir: Option<String>,
+    /// Run as this user: a name or a number [default: the service's].
+    #[arg(short, long, value_name = "USER[:GROUP]", value_parser = parse::id)]
+    pub(crate) user: Option<String>,
+    /// Run the command without the entrypoint of the service or its image.
+    #[arg(long, requires = "command")]
+    pub(crate) no_entrypoint: bool,
+    /// The command and its arguments [default: the service's].
+    #[arg(trailing_var_arg = true, value_name = "CMD")]
+    pub(crate) command: Vec<String>,
 }
 
 /// The hidden flags of `run` are parsed so that the refusal can say what to use instead.

@@ -17,6 +17,7 @@ mod installations;
 mod jobs;
 mod metronome;
 mod names;
+mod one_off;
 mod packages;
 mod pods;
 pub(crate) mod projects;

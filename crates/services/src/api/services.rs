@@ -27,6 +27,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         ("GET", true, []) => list(call),
         ("GET", _, []) => ok(&records::detail(call, shown(call, &id)?)),
         ("GET", _, ["explain"]) => ok(&records::explanation(call, shown(call, &id)?.id())),
+        ("GET", _, ["task"]) => ok(&super::one_off::task(call, shown(call, &id)?)?),
         ("GET", _, ["endpoints"]) => {
             ok(&json!({"endpoints": records::endpoints(&call.view, shown(call, &id)?)}))
         }

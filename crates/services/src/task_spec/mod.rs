@@ -142,6 +142,28 @@ pub(crate) fn of_job(definition: &proffer_jobs::Definition, contained: bool) -> 
     Ok(validated(labelled).unwrap_or(task))
 }
 
+/// An app's task without what makes it an instance: ports, names, checks and volumes of its own. Also returns the paths of those volumes.
+pub(crate) fn one_off(spec: &Spec) -> Result<(TaskSpec, Vec<String>), Invalid> {
+    let (mut task, amounts) = (sample(spec)?.swap_remove(0), spec.resources());
+    task.resources =
+        Quantities::scalars(amounts.milli_cpus, amounts.mem_bytes, amounts.disk_bytes, amounts.milli_gpus)
+            .into();
+    (task.container.ports, task.container.dual_ports, task.discovery) = Default::default();
+    (task.health, task.more_health, task.readiness) = Default::default();
+    for index in 0..spec.ports().len() {
+        task.env.remove(&format!("PORT{index}"));
+    }
+    if let Some(name) = spec.network() {
+        task.join_network(&Membership::new(name));
+    }
+    task.options.network.iter_mut().for_each(|it| it.loopback_ports.clear());
+    let shared = BTreeSet::from_iter(spec.mounts().map(|(name, _)| name));
+    let own = task.container.persistent.extract_if(.., |it| !shared.contains(&it.volume.to_string()));
+    let paths = Vec::from_iter(own.map(|it| it.path));
+    task.options.mounts.retain(|path, _| !paths.contains(path));
+    Ok((validated(task)?, paths))
+}
+
 fn roles(spec: &Spec) -> Result<Vec<Role>, Invalid> {
     let own = Role::new(spec.role()).map_err(|error| Invalid::rule("/role", error.to_string()))?;
     if !spec.accepts(Role::public().as_str()) {

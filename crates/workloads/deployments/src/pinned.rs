@@ -72,6 +72,13 @@ impl Pin {
     }
 }
 
+impl crate::Desired {
+    /// The hosts on which a service has its directories.
+    pub fn pinned_hosts(&self, id: &proffer_marathon::PathId) -> impl Iterator<Item = &str> {
+        self.pins(id).iter().map(|pin| pin.host.as_str())
+    }
+}
+
 /// Removes one pin on `agent`.
 fn take(pins: &mut Vec<Pin>, agent: AgentId) -> Option<Pin> {
     pins.iter().position(|pin| pin.agent == agent).map(|at| pins.remove(at))

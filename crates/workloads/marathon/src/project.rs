@@ -82,6 +82,21 @@ pub struct Disposal {
     pub kept: BTreeMap<String, String>,
 }
 
+/// The task for one run with a service's settings.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OneOff {
+    pub role: String,
+    /// The encoded task spec.
+    pub spec: String,
+    /// How many words of its command line are the entrypoint.
+    pub entrypoint_words: usize,
+    /// The agent with the service's host directories, or one that meets its constraints.
+    pub host: Option<String>,
+    /// The paths at which only the service's own instances have a volume.
+    pub unmounted: Vec<String>,
+}
+
 /// What an image declares.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -112,3 +112,68 @@ volumes: {{own: , named: {{name: named}}, lent: {{name: lent}}, found: {{name: f
     desk.says(&format!("{REMOVE} --yes"), 0, "volume eng/named deleted").await;
     assert_eq!(volumes().await, kept);
 }
+
+#[tokio::test]
+async fn one_run_has_a_services_settings_and_is_no_instance() {
+    let Some(desk) = Desk::start("one_run_has_a_services_settings_and_is_no_instance", &[]).await else {
+        return;
+    };
+    desk.push("exec sleep 3600");
+    desk.write("password", "sesame");
+    desk.write(
+        "compose.yaml",
+        &format!(
+            "services:
+  web:
+    image: {}
+    entrypoint: [busybox, env, FROM=entrypoint]
+    command: [sleep, '3600']
+    environment: [A=file, B=file]
+    ports: ['127.0.0.1:18080:80']
+    secrets: [password]
+    volumes: [data:/data, /cache]
+    healthcheck: {{test: [CMD, 'true'], interval: 1s}}
+volumes: {{data: }}
+secrets: {{password: {{file: password}}}}",
+            desk.image()
+        ),
+    );
+    desk.ok(ADD).await;
+    // The tag no longer has the service's image.
+    desk.push("exit 9");
+    let run = "proffer service run-once -e B=flag eng/shop/web --";
+    let script = "'echo $FROM $A $B $(cat /run/secrets/password) | busybox tee /data/row; exit 7'";
+    let output =
+        desk.says(&format!("{run} sh -c {script}"), 7, "/cache has none of the service's data").await;
+    assert_eq!(output, "entrypoint file flag sesame\n");
+    assert_eq!(desk.ok("proffer service exec eng/shop/web -- cat /data/row").await, output);
+    let addresses = desk.ok(&format!("{run} busybox nslookup -type=a tasks.web.shop.internal")).await;
+    assert_eq!(addresses.matches("Name:").count(), 1, "{addresses}");
+    desk.says(&format!("PROFFER_CONTEXT=reader {run} true"), 4, "").await;
+}
+
+#[tokio::test]
+async fn exporters_see_the_node_with_its_consent() {
+    let flags = ["--agent-flag=--role-volume-dirs=eng=/proc", "--agent-flag=--privileged-roles=ads"];
+    let Some(desk) = Desk::start("exporters_see_the_node_with_its_consent", &flags).await else { return };
+    desk.compose("\n  exporter: {<<: *base, volumes: [/proc:/host/proc, '/sys:/sys:ro']}");
+    desk.ok(ADD).await;
+    let inside = "proffer service exec eng/shop/exporter --";
+    desk.ok(&format!("{inside} cat /host/proc/{}/stat", std::process::id())).await;
+    desk.says(
+        &format!("{inside} sh -c '! cat /host/proc/1/environ && ! echo 0 >/host/proc/self/oom_score_adj'"),
+        0,
+        "Read-only",
+    )
+    .await;
+    let run = "proffer run --role eng --image $IMAGE -v /host=/sys:ro -- true";
+    desk.says(run, 125, "`sudo proffer admin allow --role-volume-dirs eng=/sys`").await;
+
+    desk.compose("\n  exporter: {<<: *base, pid: host, user: '65534', volumes: ['/:/host:ro,rslave']}");
+    let admin = "export PROFFER_CONTEXT=admin";
+    desk.ok(&format!("{admin}; proffer service add compose.yaml --project ads/node --wait")).await;
+    desk.ok(&format!(
+        "{admin}; proffer service exec ads/node/exporter -- cat /host/proc/1/stat /host/etc/passwd"
+    ))
+    .await;
+}

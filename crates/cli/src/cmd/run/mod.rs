@@ -20,7 +20,7 @@ use proffer_client::{
 };
 use proffer_records::Volume;
 use proffer_records::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
-use proffer_records::run::{Placement, persistent};
+use proffer_records::run::{Placement, Request, persistent};
 use proffer_types::record::TaskSpec;
 use proffer_types::{AgentId, ErrorReason, FrameworkInfo, Status, TaskId};
 use tokio::sync::Semaphore;
@@ -120,14 +120,44 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     if let Some(crate::parse::NetworkChoice::Named(name)) = &request.network {
         request.role = super::network::role_in(cluster, name, &request.role).await?;
     }
+    let mut spec = request.spec()?;
+    spec.burst.cpus_milli = args.burst.then_some(0);
+    let RunArgs { array, retries, revocable, detach, interactive, give_up_after, .. } = args;
+    launch(
+        cluster,
+        &request,
+        spec,
+        Manner { array, retries, revocable, detach, interactive, give_up_after },
+        out,
+    )
+    .await
+}
+
+/// The flags of `run` that are not part of its task.
+#[derive(Default)]
+pub(super) struct Manner {
+    pub(super) array: Option<u32>,
+    pub(super) retries: Option<u32>,
+    pub(super) revocable: bool,
+    pub(super) detach: bool,
+    pub(super) interactive: bool,
+    pub(super) give_up_after: Option<String>,
+}
+
+/// Takes the name, the role, the constraints and the free ports from `request`.
+pub(super) async fn launch(
+    cluster: &Cluster,
+    request: &Request,
+    spec: TaskSpec,
+    args: Manner,
+    out: &Out,
+) -> Result<u8, Failure> {
     let name = request.name()?;
     // With `--detach` somebody else types, later.
     let interactive = args.interactive && !args.detach;
     if interactive {
         keyboard::check("omit -i: a task of `run` only receives input that is typed on its terminal")?;
     }
-    let mut spec = request.spec()?;
-    spec.burst.cpus_milli = args.burst.then_some(0);
     let spec = Arc::new(spec);
     if args.revocable && !spec.container.persistent.is_empty() {
         return Err(Failure::new(
@@ -145,7 +175,7 @@ pub(crate) async fn run(cluster: &Cluster, args: RunArgs, out: &Out) -> Result<u
     let plan = Plan::new(&name, args.array, has_tag(&spec))
         .with_retries(args.retries.unwrap_or(0))
         .with_volumes_of(&spec);
-    let mut placement = Placement::new(&request, &spec);
+    let mut placement = Placement::new(request, &spec);
     // Accounts of frameworks see no agents, and learn of a refusal from the task's status.
     if !spec.host_access.consents(&role).is_empty()
         && let Ok(agents) = cluster.admin.agents().await

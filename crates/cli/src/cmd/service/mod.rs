@@ -7,6 +7,7 @@ pub(crate) mod exec;
 pub(crate) mod logs;
 mod remove;
 pub(super) mod run;
+mod run_once;
 mod update;
 mod wait;
 
@@ -131,6 +132,7 @@ pub(crate) async fn service(cluster: &Cluster, verb: ServiceVerb, out: &Out) -> 
             out.said(&explanation, &render::explanation(&explanation))?;
         }
         ServiceVerb::Logs(args) => logs::logs(cluster, args).await?,
+        ServiceVerb::RunOnce(args) => return Box::pin(run_once::run_once(cluster, *args, out)).await,
         ServiceVerb::Exec(args) => return Box::pin(exec::exec(cluster, args)).await,
     }
     Ok(0)

@@ -8,4 +8,5 @@ mod request;
 mod volume;
 
 pub use demand::Placement;
+pub use proffer_wire::spec_text;
 pub use request::{Invalid, Request};

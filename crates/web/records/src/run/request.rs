@@ -18,7 +18,7 @@ const SUFFIX_BYTES: usize = 24;
 const FAILOVER_TIMEOUT_MS: u64 = 60_000;
 
 /// What is to be run.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Request {
     /// `None` for the name of the command or image.
     pub name: Option<String>,

@@ -1,0 +1,53 @@
+//! `proffer service run-once`.
+
+use proffer_marathon::project::OneOff;
+use proffer_records::run::{Request, parse, spec_text};
+use proffer_types::record::TaskSpec;
+
+use crate::args::service::RunOnceArgs;
+use crate::cmd::Cluster;
+use crate::cmd::run::{Manner, launch};
+use crate::fail::{Code, Failure};
+use crate::render::{Out, warn};
+
+pub(super) async fn run_once(cluster: &Cluster, args: RunOnceArgs, out: &Out) -> Result<u8, Failure> {
+    let id = args.id.service.clone();
+    let OneOff { role, spec, entrypoint_words, host, unmounted } = super::get(cluster, &id, "::task").await?;
+    let invalid = |why: String| Failure::new(Code::Failed, format!("cannot read the task of {id}: {why}"));
+    let mut spec = spec_text::decode(&spec).map_err(invalid)?;
+    for path in unmounted {
+        warn(&format!("{path} has none of the service's data, because that volume belongs to one instance"));
+    }
+    let request = Request {
+        name: Some(format!("{}-run", id.name())),
+        role: parse::role(&role).map_err(invalid)?,
+        constraints: host
+            .iter()
+            .map(|it| parse::constraint(&format!("hostname={it}")))
+            .collect::<Result<_, _>>()
+            .map_err(invalid)?,
+        ..Request::default()
+    };
+    let manner = Manner { detach: args.detach, interactive: args.interactive, ..Manner::default() };
+    customize(&mut spec, entrypoint_words, args);
+    Box::pin(launch(cluster, &request, spec, manner, out)).await
+}
+
+fn customize(spec: &mut TaskSpec, entrypoint_words: usize, args: RunOnceArgs) {
+    if !args.command.is_empty() {
+        spec.argv.truncate(if args.no_entrypoint { 0 } else { entrypoint_words });
+        spec.argv.extend(args.command);
+    }
+    let (container, term) = (&mut spec.container, std::env::var("TERM").ok().filter(|_| args.interactive));
+    container.no_entrypoint |= args.no_entrypoint;
+    // With the service's `tty` or `stdin_open`, a command that reads its input would wait for ever.
+    (container.terminal, spec.options.open_stdin) = (args.tty, false);
+    container.secret_env.retain(|secret| args.env.iter().all(|(name, _)| *name != secret.variable));
+    spec.env.extend(term.map(|it| ("TERM".into(), it)).into_iter().chain(args.env));
+    if let Some(dir) = args.workdir {
+        container.working_directory = dir;
+    }
+    if let Some(user) = args.user {
+        spec.user = user;
+    }
+}
