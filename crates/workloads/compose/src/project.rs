@@ -230,7 +230,7 @@ fn ids<'a>(group: &PathId, services: &Services<'a>) -> BTreeMap<&'a str, PathId>
 
 /// Scaling is no update, although it can change the default restart policy.
 fn update_digest(mut app: Value) -> String {
-    app["instances"].take();
+    app["instances"] = Value::Null;
     if defaults::are_in(&app)
         && let Some(all) = app["labels"].as_object_mut()
     {
