@@ -2,6 +2,7 @@
 
 import argparse
 import os
+import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +12,7 @@ sys.path.append(str(Path(__file__).resolve().parents[1]))
 
 import images  # noqa: E402
 import sides  # noqa: E402
-from harness import TARGET, isolate, run, serve_dns, serve_images  # noqa: E402
+from harness import TARGET, isolate, run, serve_dns, serve_images, within  # noqa: E402
 
 PROJECT = """
 services:
@@ -39,11 +40,17 @@ def main() -> None:
         return time.monotonic() - started
 
     with sides.proffer(args.proffer, work, mirror):
-        run(args.proffer, "service", "add", work / "hanging.yaml", "--project=hanging")
+        # That of `proffer dev` has room for 16 networks.
+        run(args.proffer, "cluster", "set", "network-pool", "10.64.0.0/10")
+        command = [args.proffer, "service", "add", str(work / "hanging.yaml"), "--project=hanging"]
+        hanging = subprocess.Popen(command, stderr=subprocess.DEVNULL)
+        within(60, run, args.proffer, "job", "show", "hanging.migrate")
         for turn, count in enumerate([5, 50, 5, 50, 5]):
             names = [f"p{turn}-{number}" for number in range(count)]
             print(f"{count} projects: {for_each(names, 'add', work / 'quick.yaml', '--wait', '--project'):.1f} s")
             for_each(names, "remove", "--wait", "--recursive")
+        assert hanging.poll() is None, "the migration has ended"
+        hanging.kill()
 
 
 if __name__ == "__main__":
