@@ -1,6 +1,6 @@
 """RabbitMQ must keep a durable queue through a crash, an update and a power cut, on a secured cluster of three machines. Requires root.
 
-Its file has neither a host name nor a volume.
+Its file has neither a host name nor a volume. It needs a restart policy, because the start script exits with 0 when the broker is killed.
 """
 
 import argparse
@@ -39,7 +39,7 @@ def main() -> None:
             return machines[0].run("proffer", "service", *words)
 
         def add(version: int) -> None:
-            (work / "compose.yaml").write_text(f"services: {{broker: {{image: rabbitmq, environment: [VERSION={version}]}}}}")
+            (work / "compose.yaml").write_text(f"services: {{broker: {{image: rabbitmq, restart: unless-stopped, environment: [VERSION={version}]}}}}")
             service("add", work / "compose.yaml", "--project=mq", "--wait", "--timeout=5m")
 
         def client(*messages: str) -> int:
