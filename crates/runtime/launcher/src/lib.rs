@@ -62,6 +62,7 @@ mod payload;
 pub mod proc;
 mod reexec;
 mod request;
+mod rlimits;
 mod root;
 pub mod seccomp;
 pub mod seqpacket;
