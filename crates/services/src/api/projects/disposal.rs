@@ -37,7 +37,7 @@ pub(super) async fn plan(project: ProjectCall<'_>) -> Result<Disposal, Fault> {
     Ok(disposal)
 }
 
-/// Why a volume stays whoever uses it; `None` if it does not concern the project.
+/// Why a volume is kept even without users; `None` if it does not concern the project.
 fn objection(
     group: &PathId,
     identity: &Identity,
