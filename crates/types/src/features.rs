@@ -67,6 +67,8 @@ pub const RUN_OPTIONS: &str = "run_options";
 pub const DOCKER_DEFAULTS: &str = "docker_defaults";
 /// It keeps pushed images, and runs them. No spec implies it.
 pub const PUSHED_IMAGES: &str = "pushed_images";
+/// It runs backup jobs, if restic is installed. No spec implies it.
+pub const BACKUPS: &str = "backups";
 /// Its edge proxy may listen on any port that is not offered to tasks.
 pub const EDGE_ANY_PORT: &str = "edge_any_port";
 /// It enforces the [metadata policy](crate::metadata). No spec implies it.

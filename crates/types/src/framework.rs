@@ -13,6 +13,8 @@ pub const SERVICES_NAME: &str = "marathon";
 /// The key that a teardown adds to the service framework's stored state. Its value is a decimal id that is greater than
 /// those of all earlier launches, and less than those of all later ones.
 pub const SERVICES_TEARDOWN_KEY: &str = "teardown";
+/// The key that tells the service framework that its state was restored on new machines, perhaps only as a drill.
+pub const SERVICES_RESTORED_KEY: &str = "restored-site";
 
 /// What a framework says of itself when it subscribes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

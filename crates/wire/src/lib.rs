@@ -55,3 +55,7 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// Why a supervisor refuses launches after `Shutdown`. Agents know it by these words, which every release has used.
 pub const SUPERVISOR_DRAINING: &str = "this supervisor is draining";
+
+/// With a launch id, the name of a file beside the supervisors' directories. Its modification time is when that container's
+/// last pause ends.
+pub const PAUSE_MARKER: &str = "paused-";

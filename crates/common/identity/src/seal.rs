@@ -108,6 +108,13 @@ impl ClusterKey {
         Self::from_bytes(self.number, tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
 
+    /// The password of a backup repository, which people can derive with `sha256sum`. The key comes last, so that one password
+    /// cannot be extended into another.
+    pub fn backup_password(&self, repository: &str) -> String {
+        let text = Zeroizing::new(format!("{repository} {}", *self.text()));
+        proffer_types::text::hex(ring::digest::digest(&ring::digest::SHA256, text.as_bytes()).as_ref())
+    }
+
     /// Encrypts `plain`.
     pub fn seal(&self, context: &Context<'_>, plain: &[u8]) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = random();

@@ -91,7 +91,7 @@ impl Rpc {
             Self::Accept => 16 << 20,
             // With room for the encoding of keys and values. An agent lists what it holds in parts of 1 MiB.
             Self::PutState | Self::Seal | Self::Unseal | Self::Session | Self::Standby => 4 << 20,
-            Self::SetDemand => 1 << 20,
+            Self::SetDemand | Self::RunBackupJob => 1 << 20,
             Self::CallApi => API_BODY_BYTES_MAX + BYTES_MAX,
             _ => BYTES_MAX,
         }

@@ -104,6 +104,10 @@ rpcs! {
             ListBlobs: ActAsAgent, Read;
             KeepBlobs: Launch, Carried, mutates;
         }
+        "proffer.backups.v1.BackupService" {
+            GetBackupKeys: Launch, Read;
+            RunBackupJob: Launch, Carried, gives_stream, mutates;
+        }
         "proffer.problems.v1.ProblemService" {
             ListProblems: ViewCluster, Read;
         }

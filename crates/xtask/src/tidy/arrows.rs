@@ -9,6 +9,7 @@ use crate::workspace;
 const ARROWS: &[(&str, &str)] = &[
     ("proffer-types", ""),
     ("proffer-support", ""),
+    ("proffer-restic", ""),
     ("proffer-wal", ""),
     ("proffer-launcher", ""),
     ("proffer-network", ""),
@@ -39,11 +40,11 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-mesos", "types wire mesos-wire registry queries web marathon"),
     (
         "proffer-services",
-        "types wire client marathon cluster deployments packages jobs compose projects support records",
+        "types wire client marathon cluster deployments packages jobs compose projects support records restic",
     ),
-    ("proffer-cli", "types support identity client records marathon packages jobs compose"),
+    ("proffer-cli", "types support identity client records marathon packages jobs compose restic"),
     ("proffer-executor", "wire launcher"),
-    ("proffer-agent", "types wire wal containerizer images mesos-wire client disks support"),
+    ("proffer-agent", "types wire wal containerizer images mesos-wire client disks support restic"),
     (
         "proffer-master",
         "types identity wire raft wal registry broker support client records queries web mesos",
