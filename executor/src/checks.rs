@@ -143,6 +143,12 @@ impl Watch {
         self.running = Some((number, now.checked_add(self.timeout).unwrap_or_else(far)));
     }
 
+    /// Ends an attempt without a result.
+    pub(crate) fn discard(&mut self, now: Instant) {
+        self.running = None;
+        self.next = now.checked_add(self.interval).filter(|_| !self.stopped);
+    }
+
     /// A try is over: with a sentence, it failed.
     pub(crate) fn over(&mut self, result: Result<(), String>, now: Instant) -> Outcome {
         self.running = None;

@@ -301,6 +301,10 @@ impl Supervisor {
     ) {
         let Some(launch) = self.launches.get_mut(&id) else { return };
         let Some(watch) = launch.watches.get_mut(index) else { return };
+        if result.is_err() && was_paused(&self.config.runtime_dir, id, watch.timeout) {
+            watch.discard(now);
+            return self.rearm(id);
+        }
         let outcome = watch.over(result.clone(), now);
         let has_new_code = outcome.counts && watch.note(result.err(), code, crate::records::unix_ms());
         let grace_ms = launch.kept.as_ref().map_or(0, |kept| kept.kill_grace_ms);
@@ -321,6 +325,13 @@ impl Supervisor {
             self.kill(id, grace_ms, KillCause::Health, &why.unwrap_or_default());
         }
     }
+}
+
+/// Whether the agent has frozen a container for a backup during a check that has just ended.
+fn was_paused(runtime_dir: &std::path::Path, launch: u64, timeout: std::time::Duration) -> bool {
+    let marker = runtime_dir.with_file_name(format!("{}{launch}", proffer_wire::PAUSE_MARKER));
+    let end = marker.metadata().and_then(|it| it.modified());
+    end.is_ok_and(|end| end.elapsed().unwrap_or_default() <= timeout)
 }
 
 /// The longest reason that is read from a check, in bytes.

@@ -24,6 +24,7 @@ mod inside;
 mod log_links;
 mod log_times;
 mod logs;
+mod pause;
 mod seccomp;
 mod spec;
 mod supervised;
@@ -40,6 +41,7 @@ pub use error::{Error, LogError, chain};
 pub use gc::{lack_of_room, make_room};
 pub use inside::Inside;
 pub use logs::{Chunk, LogReader, Stream};
+pub use pause::{Freezer, Pause, thaw_process};
 pub use proffer_launcher::kernel::check as probe_kernel;
 pub use proffer_launcher::{Privileges, RootLink};
 pub use proffer_lifecycle::{
@@ -161,6 +163,11 @@ pub trait Containerizer: Send {
 
     /// Access to a running container's files and network. An elevated container may lack a PID namespace.
     fn enter(&self, _launch: LaunchId, _is_elevated: bool) -> Option<Inside> {
+        None
+    }
+
+    /// The means to freeze a container; `None` without cgroups, or without their freezer.
+    fn freezer(&self, _launch: LaunchId) -> Option<Freezer> {
         None
     }
 

@@ -32,3 +32,25 @@ pub(crate) fn lack_of_quota(data: &Path, size: u64, used: u64) -> Option<String>
         .or_else(|| lack(data))
         .map(|lack| full("the volume", &lack))
 }
+
+/// Fails unless the file system of `dir` can take so many more bytes and files, and keep a twentieth free, up to 1 GiB.
+///
+/// # Errors
+/// What is needed, and what is free.
+pub fn require_room(dir: &Path, bytes: u64, files: u64) -> std::io::Result<()> {
+    use proffer_types::text::size;
+    let fs = rustix::fs::statvfs(dir)?;
+    let [total, free] = [fs.f_blocks, fs.f_bavail].map(|blocks| blocks.saturating_mul(fs.f_frsize));
+    let reserve = (total / 20).min(1 << 30);
+    let why = if free < bytes.saturating_add(reserve) {
+        format!("{} are needed, {} are free, and {} must stay free", size(bytes), size(free), size(reserve))
+    } else if fs.f_files > 0 && fs.f_favail < files.saturating_add(fs.f_files / 20) {
+        format!("{files} inodes are needed, {} are free, and a twentieth must stay free", fs.f_favail)
+    } else {
+        return Ok(());
+    };
+    Err(std::io::Error::new(
+        std::io::ErrorKind::StorageFull,
+        format!("the agent's disk has too little room: {why}"),
+    ))
+}

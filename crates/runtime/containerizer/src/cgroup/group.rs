@@ -324,6 +324,14 @@ impl Group {
         self.paths().iter().any(|dir| dir.exists())
     }
 
+    /// The file that freezes it.
+    pub(crate) fn freezer(&self) -> Option<PathBuf> {
+        match self.layout.is_v2() {
+            true => Some(self.path("cpu").join(crate::pause::FREEZE_V2)),
+            false => Some(self.layout.root_of("freezer")?.join(&self.path).join("freezer.state")),
+        }
+    }
+
     /// Sends SIGKILL to all that is in it. They are gone in the kernel's time; on v1 a process may have been born
     /// meanwhile, so that this is to be repeated until the group is empty.
     pub(crate) fn kill(&self) -> Result<(), Error> {

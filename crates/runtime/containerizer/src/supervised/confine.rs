@@ -168,6 +168,11 @@ impl Confinement {
         }
     }
 
+    pub(crate) fn freezer(&self, launch: LaunchId) -> Option<std::path::PathBuf> {
+        let Self::Cgroups(tree) = self else { return None };
+        tree.group(launch).freezer()
+    }
+
     pub(crate) fn any_process(&self, launch: LaunchId) -> Option<i32> {
         let Self::Cgroups(tree) = self else { return None };
         tree.group(launch).processes().ok()?.into_iter().min()

@@ -13,6 +13,7 @@
 //!   supervisors/<instance>/     the supervisor's own records, see supervisor.proto
 //!   supervisors/<instance>.sock where it listens
 //!   supervisors/<instance>.seen the places of sockets that were known when it was started
+//!   supervisors/paused-<id>     when a container was last frozen, see `pause`
 //!   held/<launch>               a link that says which cgroup and which user ids it has
 //!   work-dir                    the path of the work directory, for the message to another agent
 //! ```
@@ -168,7 +169,7 @@ impl Dirs {
         self.runtime.join("held")
     }
 
-    fn supervisors(&self) -> PathBuf {
+    pub(crate) fn supervisors(&self) -> PathBuf {
         self.runtime.join("supervisors")
     }
 
@@ -300,6 +301,7 @@ impl Dirs {
     /// Removes the runtime directory's own parts, if they are empty.
     pub(crate) fn remove_runtime(&self) {
         let _ = fs::remove_file(self.owner());
+        crate::pause::end_all(&self.supervisors());
         let _ = fs::remove_dir(self.supervisors());
         let _ = fs::remove_dir(self.held());
         let _ = fs::remove_dir(&self.runtime);

@@ -256,6 +256,7 @@ impl Containerizer for Supervised {
     }
 
     fn recover(&mut self, known: Vec<Known>) {
+        crate::pause::end_all(&self.dirs.supervisors());
         known.iter().filter(|known| !known.ended).for_each(|known| self.shared.writes(known.launch));
         self.command(Command::Recover(known));
     }
@@ -337,6 +338,10 @@ impl Containerizer for Supervised {
         let pid = exec_user::first_process(&self.confinement, launch)
             .or_else(|| self.confinement.any_process(launch).filter(|_| is_elevated))?;
         crate::Inside::of_process(pid).filter(|_| self.confinement.holds(launch, pid))
+    }
+
+    fn freezer(&self, launch: LaunchId) -> Option<crate::Freezer> {
+        Some(crate::Freezer::new(self.confinement.freezer(launch)?, &self.dirs.supervisors(), launch))
     }
 
     fn holds(&self, launch: LaunchId, pid: i32) -> bool {

@@ -28,7 +28,7 @@ pub struct Inventory {
     pub damaged: BTreeMap<String, String>,
     /// Directories of volumes that have no room for writes, by name, with the reason.
     pub full: BTreeMap<String, String>,
-    /// Directories of volumes whose data was deleted by hand.
+    /// Directories of volumes whose data was deleted by hand, or is restored only in part.
     pub emptied: Vec<String>,
     /// The steps of the job that failed, with the reason.
     pub failed: Vec<(Step, String)>,
@@ -142,14 +142,18 @@ impl Inventory {
             }
             (VolumeGoal::Create, false) => self.obstacle(info).or(failure).map(|why| (Failed, why)),
             (VolumeGoal::Restore, false) => {
-                let advice =
-                    || format!("it has no data yet: run `proffer volume restore {} FILE`", info.name);
+                let advice = || {
+                    format!(
+                        "it has no data yet: run `proffer backup restore {0}` or `proffer volume restore {0} FILE`",
+                        info.name
+                    )
+                };
                 Some((Incomplete, unavailable.unwrap_or_else(advice)))
             }
             (VolumeGoal::Keep, false) => {
                 let advice = || {
                     format!(
-                        "its directory is gone: put it back, or run `proffer volume restore {0} FILE` or `proffer volume \
+                        "its directory is gone: put it back, or run `proffer backup restore {0}`, `proffer volume restore {0} FILE` or `proffer volume \
                          destroy {0}`",
                         info.name
                     )

@@ -5,6 +5,7 @@
 //!   NAME.KEY/volume.json     name, uid, size and labels
 //!   NAME.KEY/data/           what tasks mount
 //!   .new-NAME.KEY/           being created or restored; appears under its name when it is complete and synced
+//!   .new-scratch-N/          a backup's or a verification's temporary files
 //!   .gone-NAME.KEY/          destroyed, and being deleted
 //!   .quotas/                 the records of `quota`
 //! ```
@@ -24,6 +25,8 @@ use crate::volumes::{directory_name, key};
 pub(crate) const DATA: &str = "data";
 pub(crate) const NEW: &str = ".new-";
 pub(crate) const GONE: &str = ".gone-";
+/// In a staged volume: names the backup whose restore may continue there.
+pub(crate) const RESUME: &str = "resume";
 const RECORD: &str = "volume.json";
 const QUOTAS: &str = ".quotas";
 
@@ -151,8 +154,8 @@ impl Disk {
         info.map(Some).ok_or_else(|| at("use", &path)(io::Error::other("it describes another volume")))
     }
 
-    /// Makes an empty volume under a temporary name.
-    pub(crate) fn stage(&self, volume: &VolumeInfo) -> Result<(), Error> {
+    /// Creates the directory of all its volumes.
+    pub(crate) fn prepare(&self) -> Result<(), Error> {
         // Tasks may leave set-user-ID programs in a volume.
         match DirBuilder::new().mode(0o700).create(&self.dir) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {
@@ -161,7 +164,12 @@ impl Disk {
             }
             made => made.map_err(at("create", &self.dir))?,
         }
-        self.mount.sync_all().map_err(at("sync the parent of", &self.dir))?;
+        self.mount.sync_all().map_err(at("sync the parent of", &self.dir))
+    }
+
+    /// Makes an empty volume under a temporary name.
+    pub(crate) fn stage(&self, volume: &VolumeInfo) -> Result<(), Error> {
+        self.prepare()?;
         let dir = self.staging(volume);
         let data = dir.join(DATA);
         DirBuilder::new().mode(0o700).create(&dir).map_err(at("create", &dir))?;
@@ -195,6 +203,14 @@ impl Disk {
         sync(to.parent().expect("it is in a directory"))
     }
 
+    /// Exchanges a volume's data with the staged data in one step.
+    pub(crate) fn exchange(&self, volume: &VolumeInfo) -> Result<(), Error> {
+        let (from, dir) = (self.staging(volume).join(DATA), self.dir.join(directory_name(volume)));
+        rustix::fs::renameat_with(CWD, &from, CWD, dir.join(DATA), rustix::fs::RenameFlags::EXCHANGE)
+            .map_err(at("replace", &dir))?;
+        sync(&dir)
+    }
+
     pub(crate) fn grow(&self, volume: &VolumeInfo) -> Result<(), Error> {
         if let Some(quotas) = self.quotas()?.filter(|quotas| quotas.usage(key(volume)).is_some()) {
             quotas.limit(key(volume), &[], volume.bytes).map_err(Error::Limit)?;
@@ -210,7 +226,7 @@ impl Disk {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             renamed => renamed.map_err(at("rename", &dir)).and_then(|()| sync(&self.dir))?,
         }
-        self.remove(&gone)
+        self.remove(&gone).and_then(|()| self.remove(&format!("{NEW}{name}")))
     }
 
     /// Deletes a directory that is not, or no longer, a volume.

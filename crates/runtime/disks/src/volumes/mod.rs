@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 pub use decide::{Held, Inventory, Job, Step, decide};
 pub use disk::{Error, ExtraDisk};
 pub use ledger::{Access, Ledger, Transfer};
-pub use store::{Staged, Store};
+pub use store::{Scratch, Staged, Store};
 
 /// Identifies a volume on a disk. Uids alone would not, because a disk may have been in another cluster.
 fn key(volume: &VolumeInfo) -> u64 {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::quota::Quotas;
@@ -11,7 +12,7 @@ use proffer_types::volume::VolumeInfo;
 use rustix::fs::{Mode, OFlags};
 
 use crate::space::{lack_of_quota, lack_of_room};
-use crate::volumes::disk::{DATA, Disk, GONE, NEW, at};
+use crate::volumes::disk::{DATA, Disk, GONE, NEW, RESUME, at};
 use crate::volumes::{
     Error, ExtraDisk, Held, Inventory, Job, Step, directory_name, key, parse_directory_name,
 };
@@ -36,11 +37,17 @@ struct Known {
     measured: Option<u64>,
 }
 
-/// A volume that is being filled, and that nobody sees yet. It is deleted unless it is committed.
+/// A volume that is being filled, and that nobody sees yet. It is deleted unless it is committed, or can be resumed.
 pub struct Staged<'a> {
     store: &'a Store,
     disk: Disk,
     volume: VolumeInfo,
+}
+
+/// A temporary directory beside the volumes, which is deleted when this is dropped.
+pub struct Scratch {
+    disk: Disk,
+    name: String,
 }
 
 impl Store {
@@ -98,6 +105,7 @@ impl Store {
         for disk in self.disks.keys().filter_map(|name| self.disk(name).ok()) {
             let entries = disk.entries().unwrap_or_default();
             let left = entries.iter().filter(|name| name.starts_with(NEW) || name.starts_with(GONE));
+            let left = left.filter(|name| !disk.dir.join(name).join(RESUME).exists());
             errors.extend(left.filter_map(|name| disk.remove(name).err()));
         }
         errors
@@ -149,6 +157,41 @@ impl Store {
         self.staged(volume)
     }
 
+    /// Like [`stage`](Self::stage), but what is staged outlasts a failure and the agent. A later call with the same `backup`
+    /// continues with it, and returns `true`.
+    ///
+    /// # Errors
+    /// If the volume has data, or its disk fails.
+    pub fn stage_resumable(&self, volume: &VolumeInfo, backup: &str) -> Result<(Staged<'_>, bool), Error> {
+        let disk = self.disk(&volume.disk)?;
+        let marker = disk.staging(volume).join(RESUME);
+        if std::fs::read_to_string(&marker).is_ok_and(|text| text == backup) {
+            return Ok((Staged { store: self, disk, volume: volume.clone() }, true));
+        }
+        let staged = self.stage(volume)?;
+        std::fs::write(&marker, backup).map_err(at("write", &marker)).map(|()| (staged, false))
+    }
+
+    /// Begins a restore that will [replace](Staged::replace) a volume's data. Until then its limit covers both.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn stage_replacement(&self, volume: &VolumeInfo) -> Result<Staged<'_>, Error> {
+        self.staged(&VolumeInfo { bytes: volume.bytes.saturating_mul(2), ..volume.clone() })
+    }
+
+    /// Creates a temporary directory on a disk. It counts towards no volume's limit.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn scratch(&self, disk: &str) -> Result<Scratch, Error> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        let name = format!("{NEW}scratch-{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
+        let scratch = Scratch { disk: self.disk(disk)?, name };
+        scratch.disk.prepare()?;
+        std::fs::create_dir(scratch.path()).map_err(at("create", &scratch.path())).map(|()| scratch)
+    }
+
     /// Adds up the files of the volumes that have no quota, for the next scan. Jobs may run meanwhile.
     pub fn measure(&self) {
         let unlimited =
@@ -177,6 +220,11 @@ fn scan(
         keys.push(key);
         if let Some(name) = directory.strip_prefix(GONE) {
             inventory.damaged.insert(name.to_owned(), format!("{directory} is not deleted yet"));
+        }
+        if let Some(name) =
+            directory.strip_prefix(NEW).filter(|_| disk.dir.join(&directory).join(RESUME).exists())
+        {
+            inventory.emptied.push(name.to_owned());
         }
         if directory.starts_with('.') {
             continue;
@@ -228,12 +276,32 @@ impl Staged<'_> {
         open(&self.disk.staging(&self.volume).join(DATA))
     }
 
+    /// The directory whose entry `data` is to be filled.
+    pub fn path(&self) -> PathBuf {
+        self.disk.staging(&self.volume)
+    }
+
+    /// Syncs the files, and puts them in the place of the volume's, which are deleted.
+    ///
+    /// # Errors
+    /// If the disk fails.
+    pub fn replace(self) -> Result<(), Error> {
+        self.sync()?;
+        let _lock = self.store.lock();
+        self.disk.exchange(&self.volume)
+    }
+
+    fn sync(&self) -> Result<(), Error> {
+        rustix::fs::syncfs(File::from(self.open()?)).map_err(at("sync", &self.disk.dir))
+    }
+
     /// Syncs the files, and makes them the volume's.
     ///
     /// # Errors
     /// If the volume has got data meanwhile, or the disk fails.
     pub fn commit(self) -> Result<(), Error> {
-        rustix::fs::syncfs(File::from(self.open()?)).map_err(at("sync", &self.disk.dir))?;
+        _ = std::fs::remove_file(self.path().join(RESUME));
+        self.sync()?;
         self.finish(true)
     }
 
@@ -250,7 +318,24 @@ impl Staged<'_> {
 
 impl Drop for Staged<'_> {
     fn drop(&mut self) {
-        // What stays is deleted by the next attempt, or at the next start.
-        let _ = self.discard();
+        if !self.path().join(RESUME).exists() {
+            // What stays is deleted by the next attempt, or at the next start.
+            let _ = self.discard();
+        }
+        // The next scan sets the volume's own limit again.
+        self.store.lock().remove(&directory_name(&self.volume));
+    }
+}
+
+impl Scratch {
+    pub fn path(&self) -> PathBuf {
+        self.disk.dir.join(&self.name)
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // What stays is deleted at the next start.
+        let _ = self.disk.remove(&self.name);
     }
 }
