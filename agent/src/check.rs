@@ -48,7 +48,7 @@ fn runtime(config: &Config) -> Vec<Finding> {
         findings.push(cgroups(config));
     }
     if has_namespaces && !findings[0].fatal {
-        findings.extend([ids(config), images(config)]);
+        findings.extend([ids(config), images(config), backups()]);
     }
     if !has_namespaces && (config.edge || config.public) && is_root() {
         findings.push(Check("edge").failed(
@@ -105,6 +105,18 @@ fn images(config: &Config) -> Finding {
         Err(error) => {
             let (cause, remedy) = split(&error, "choose a --work-dir on ext4 or XFS");
             check.failed(cause, remedy)
+        }
+    }
+}
+
+fn backups() -> Finding {
+    let check = Check("backups");
+    match proffer_restic::version() {
+        Ok(version) => check.ok(format!("restic {version}")),
+        Err(error) => {
+            let error = error.to_string();
+            let (cause, remedy) = split(&error, proffer_restic::INSTALL);
+            check.warning(format!("`proffer backup` will fail: {cause}"), remedy)
         }
     }
 }

@@ -371,6 +371,7 @@ impl Effects {
             preflight: self.makers.preflight(),
             volumes: self.makers.volumes.clone(),
             networks: self.makers.networks.clone(),
+            work_dir: self.makers.work_dir.clone(),
             wishes: self.wishes.clone(),
         };
         let busy = || {

@@ -4,6 +4,7 @@
 //! in [`core`], which has no clock, no files and no sockets; everything else is the shell around that.
 
 mod advertise;
+mod backups;
 mod batching;
 pub mod check;
 mod cloud;
@@ -37,4 +38,5 @@ pub mod start;
 pub mod volumes;
 
 pub use effects::Error;
+pub use proffer_containerizer::thaw_process;
 pub use session::compact;

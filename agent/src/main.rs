@@ -7,10 +7,12 @@ use proffer_agent::config::{Config, Flags};
 use proffer_agent::start;
 
 fn main() -> ExitCode {
-    // These never return in a process that was started to download a file, to serve DNS or to run a Mesos executor.
+    // These never return in a process that was started to download a file, to serve DNS, to run a Mesos executor or to
+    // end a pause.
     proffer_images::download_process();
     proffer_agent::discovery::dns_process();
     proffer_agent::mesos::relay_process();
+    proffer_agent::thaw_process();
     proffer_client::credentials::keep_memory_private();
     let flags = Flags::parse();
     if flags.check {

@@ -345,7 +345,7 @@ fn features(isolation: &str, limits_disk: bool) -> BTreeSet<String> {
         .chain([features::MOUNTS, features::SHM_SIZE, features::DUAL_PORTS, features::PULL_SECRET])
         .chain([features::GROUP_NETWORK, features::GROUP_VOLUMES, features::LOW_PORTS])
         .chain([features::PERSISTENT_VOLUMES, features::HOST_ACCESS, features::RUN_OPTIONS])
-        .chain([features::DOCKER_DEFAULTS, features::PUSHED_IMAGES])
+        .chain([features::DOCKER_DEFAULTS, features::PUSHED_IMAGES, features::BACKUPS])
         .chain(features::of_architecture(std::env::consts::ARCH))
         .chain(limits_disk.then_some(features::DISK_LIMITS))
         .filter(|_| contained);

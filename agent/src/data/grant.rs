@@ -9,7 +9,8 @@ use proffer_wire::messages::ExecCommand;
 
 use super::usage::now_usec;
 use super::{Measured, Wish, engine_size};
-use crate::core::Core;
+use crate::backups::User;
+use crate::core::{Core, Phase};
 
 /// The container that a launch runs in: an executor's tasks run in the executor's.
 pub(crate) fn container_of(core: &Core, launch: LaunchId) -> LaunchId {
@@ -66,6 +67,17 @@ pub(crate) fn grant(
             let order = core.launch(container).and_then(|held| held.order);
             _ = reply
                 .send(order.and_then(|it| containerizer.enter(container, it.spec.host_access.is_elevated())));
+        }
+        Wish::Users { volumes, reply } => {
+            let started = core.held().filter(|held| !matches!(held.phase, Phase::Staged | Phase::Ended));
+            let users = started.filter_map(|held| {
+                let order = held.order?;
+                let mounts = order.spec.container.persistent.iter().filter(|it| volumes.contains(&it.volume));
+                let writes = mounts.map(|it| it.writable).max()?;
+                let freezer = containerizer.freezer(container_of(core, held.launch));
+                Some(User { launch: held.launch, task_id: order.task_id.to_string(), writes, freezer })
+            });
+            _ = reply.send(users.collect());
         }
         Wish::Signal { exec, signal } => containerizer.signal_exec(exec, signal),
         Wish::Terminal { launch, reply } => {

@@ -6,6 +6,7 @@
 //! either way waits in short queues: a slow operator slows this connection and nothing else.
 
 mod attach;
+mod backups;
 mod exec;
 mod files;
 mod forward;
@@ -70,6 +71,11 @@ pub(crate) enum Wish {
     Signal { exec: proffer_containerizer::ExecId, signal: i32 },
     /// Give access to a container's files and network.
     Enter { launch: LaunchId, reply: tokio::sync::oneshot::Sender<Option<Inside>> },
+    /// List the containers that mount these volumes.
+    Users {
+        volumes: Vec<proffer_types::VolumeName>,
+        reply: tokio::sync::oneshot::Sender<Vec<crate::backups::User>>,
+    },
     /// Bring a container's terminal.
     Terminal {
         launch: LaunchId,
@@ -104,6 +110,7 @@ pub(crate) struct Tools<L> {
     /// The node's persistent volumes.
     pub(crate) volumes: Volumes,
     pub(crate) networks: crate::networks::Networks,
+    pub(crate) work_dir: PathBuf,
     /// The way to the driver.
     pub(crate) wishes: mpsc::Sender<Wish>,
 }
@@ -305,6 +312,15 @@ async fn act<L: Logs>(
             kept = pushed::keep(&tools.images.pushed, keep, outbound) => kept,
             _ = requests.message() => Err(Gone),
         },
+        (DataAction::ChangeImages, Some(Ask::BackupJob(request))) => {
+            let node = crate::backups::Node {
+                volumes: tools.volumes,
+                wishes: tools.wishes,
+                work_dir: tools.work_dir,
+                runtime: tokio::runtime::Handle::current(),
+            };
+            backups::run(node, request, outbound, requests).await
+        }
         (DataAction::ProbeNetwork, Some(Ask::ProbeNetwork(probe))) => {
             match tools.networks.probe(probe.agent_ids).await {
                 Ok(results) => outbound.answer(pb::data_chunk::Answer::ProbeNetwork(results), true).await,

@@ -144,7 +144,7 @@ pub struct Makers {
     images: Arc<Images>,
     files: Arc<Files>,
     /// Where all of it lies.
-    work_dir: PathBuf,
+    pub(crate) work_dir: PathBuf,
     masters: Vec<String>,
     keys: Keys,
     pub(crate) discovery: Discovery,

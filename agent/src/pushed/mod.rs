@@ -23,6 +23,8 @@ use tokio::time::{sleep, timeout};
 use crate::keys::Keys;
 use files::{Files, Slot};
 
+/// The directory of the blobs, in the work directory.
+pub(crate) const DIR: &str = "pushed";
 /// A transfer without data for this long is given up.
 pub(crate) const STALL_MAX: Duration = Duration::from_secs(60);
 /// Failures in a row of one download. Each attempt starts with another holder.
@@ -59,7 +61,7 @@ pub(crate) fn store(
 
 impl Pushed {
     pub(crate) fn new(work_dir: &Path, masters: Vec<String>, keys: Keys) -> Self {
-        let dir = work_dir.join("pushed");
+        let dir = work_dir.join(DIR);
         Self {
             borrowed: Files::new(work_dir.join("pushed-downloads")),
             kept: Arc::new(Files::new(dir)),
