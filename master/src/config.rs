@@ -127,6 +127,9 @@ pub enum Verb {
         /// Revoke the tokens of all accounts. Otherwise tokens revoked after the backup become valid again
         #[arg(long)]
         revoke_tokens: bool,
+        /// Remove all agents, and suspend all workloads. `proffer init --restore` passes this
+        #[arg(long)]
+        new_machines: bool,
         #[command(flatten)]
         keys: KeyOptions,
     },

@@ -23,8 +23,16 @@ fn main() -> ExitCode {
             eprintln!("proffer-master: {problems}");
             return ExitCode::from(2);
         }
-        (Some(Verb::Restore { file, generation, revoke_tokens, keys }), Ok(config)) => {
-            recovery::restore(&config, file, *generation, *revoke_tokens, keys).and_then(tell)
+        (Some(Verb::Restore { file, generation, revoke_tokens, new_machines, keys }), Ok(config)) => {
+            let (revoke_tokens, new_machines) = (*revoke_tokens, *new_machines);
+            recovery::restore(
+                &config,
+                file,
+                *generation,
+                recovery::Discard { revoke_tokens, new_machines },
+                keys,
+            )
+            .and_then(tell)
         }
         (Some(Verb::Recover { keys }), Ok(config)) => recovery::recover(&config, keys).and_then(tell),
         (Some(Verb::Members), Ok(config)) => proffer_master::daemon::members(&config).and_then(tell),

@@ -34,8 +34,16 @@ const BEFORE: &str = "before-recovery";
 /// Where it makes the new content first, so that a full disk changes nothing.
 const AFTER: &str = "after-recovery";
 
-/// Creates the data directory and the keys of a new, single master from a backup, without any account's tokens if
-/// `revoke_tokens`. Returns what to tell the operator.
+/// What a restore leaves out of a backup.
+#[derive(Clone, Copy, Debug)]
+pub struct Discard {
+    /// The tokens of all accounts.
+    pub revoke_tokens: bool,
+    /// All agents, with their keys and tasks.
+    pub new_machines: bool,
+}
+
+/// Creates the data directory and the keys of a new, single master from a backup. Returns what to tell the operator.
 ///
 /// # Errors
 /// The file is not a backup, the recovery key is missing or wrong, or the directory is not empty. Nothing is left behind.
@@ -43,7 +51,7 @@ pub fn restore(
     config: &Config,
     file: &Path,
     generation: Option<u16>,
-    revoke_tokens: bool,
+    Discard { revoke_tokens, new_machines }: Discard,
     options: &KeyOptions,
 ) -> anyhow::Result<String> {
     let dir = &config.data_dir;
@@ -62,6 +70,9 @@ pub fn restore(
     let keys = Prepared::new(config, &registry, options, candidates).with_context(unchanged)?;
     if revoke_tokens {
         registry.end_tokens();
+    }
+    if new_machines {
+        registry.abandon_machines(now_ms());
     }
     let registry = recovered(config, registry, generation, keys.as_ref());
     let valid = valid::list(&registry, now_ms());

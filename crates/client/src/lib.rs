@@ -29,6 +29,8 @@ pub mod access;
 mod addresses;
 pub mod admin;
 pub mod api;
+#[doc(hidden)]
+pub mod backup_jobs;
 pub mod backups;
 #[doc(hidden)]
 pub mod blobs;

@@ -6,6 +6,7 @@ mod access;
 mod admin;
 mod agent;
 mod agent_keys;
+mod backup_jobs;
 mod backups;
 mod body;
 pub(crate) mod frames;
@@ -56,6 +57,7 @@ use proffer_web::{FORWARDED, Web};
 use proffer_wire::access::v1::access_service_server::AccessServiceServer;
 use proffer_wire::admin::v1::admin_service_server::AdminServiceServer;
 use proffer_wire::agent::v1::agent_service_server::AgentServiceServer;
+use proffer_wire::backups::v1::backup_service_server::BackupServiceServer;
 use proffer_wire::blobs::v1::blob_service_server::BlobServiceServer;
 use proffer_wire::delegation::v1::delegation_service_server::DelegationServiceServer;
 use proffer_wire::problems::v1::problem_service_server::ProblemServiceServer;
@@ -215,6 +217,11 @@ impl Server {
         let scaling = scaling::Scaling { scaler, security: security.clone() };
         let delegation = access::delegation::Delegation { access: access.clone(), admin: admin.clone() };
         let blobs = pushed::Blobs { handle: handle.clone(), relay: admin.relay.clone() };
+        let backups = backup_jobs::BackupJobs {
+            handle: handle.clone(),
+            keeper: keeper.clone(),
+            relay: admin.relay.clone(),
+        };
         let problems = problems::Problems { handle: handle.clone(), proxy: proxy.clone() };
         let gate = Gate::new();
 
@@ -236,6 +243,7 @@ impl Server {
             .add_service(AccessServiceServer::new(access).max_decoding_message_size(most))
             .add_service(ProxyServiceServer::new(proxy).max_decoding_message_size(most))
             .add_service(DelegationServiceServer::new(delegation))
+            .add_service(BackupServiceServer::new(backups))
             .add_service(BlobServiceServer::new(blobs))
             .add_service(ProblemServiceServer::new(problems))
             .add_service(ScalingServiceServer::new(scaling))
@@ -501,6 +509,7 @@ async fn health() -> HealthServer<impl Health> {
     reporter.set_serving::<AdminServiceServer<admin::Admin>>().await;
     reporter.set_serving::<AccessServiceServer<access::Access>>().await;
     reporter.set_serving::<DelegationServiceServer<access::delegation::Delegation>>().await;
+    reporter.set_serving::<BackupServiceServer<backup_jobs::BackupJobs>>().await;
     reporter.set_serving::<BlobServiceServer<pushed::Blobs>>().await;
     reporter.set_serving::<ProblemServiceServer<problems::Problems>>().await;
     reporter.set_serving::<ScalingServiceServer<scaling::Scaling>>().await;
@@ -517,6 +526,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         AgentServiceServer::<agent::Agents>::NAME,
         AdminServiceServer::<admin::Admin>::NAME,
         AccessServiceServer::<access::Access>::NAME,
+        BackupServiceServer::<backup_jobs::BackupJobs>::NAME,
         BlobServiceServer::<pushed::Blobs>::NAME,
         DelegationServiceServer::<access::delegation::Delegation>::NAME,
         ProblemServiceServer::<problems::Problems>::NAME,

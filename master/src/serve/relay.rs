@@ -14,8 +14,8 @@ use proffer_wire::agent::v1::data_request::Ask;
 use proffer_wire::{from_proto, status};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
-use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt};
 use tonic::{Code, Status, Streaming};
 
 use crate::audit::Audit;
@@ -141,7 +141,8 @@ impl Relay {
         self.connect(sight, order, true).await
     }
 
-    /// Asks an agent about pushed images, with the master's rights. The caller checks access, and the push is audited once.
+    /// Asks an agent about pushed images or backups, with the master's rights. The caller checks access, and the user's
+    /// request is audited once.
     pub(super) async fn open_own(&self, agent: AgentId, ask: Ask) -> Result<Link, Status> {
         let first = agent_pb::DataRequest { ask: Some(ask), ..agent_pb::DataRequest::default() };
         let order = DataOrder { target: Target::Agent(agent), action: DataAction::ChangeImages, first };
@@ -174,7 +175,7 @@ impl Relay {
 /// Passes on what an operator goes on to say; `end` is said at the end of its half, if that means something. What cannot
 /// be heard, as it is too large or too slow, ends the link.
 pub(super) fn pass_on<T: Send + 'static>(
-    mut inbound: Streaming<T>,
+    mut inbound: impl Stream<Item = Result<T, Status>> + Send + Unpin + 'static,
     link: &mut Link,
     ask: fn(T) -> Ask,
     end: Option<Ask>,
@@ -186,7 +187,7 @@ pub(super) fn pass_on<T: Send + 'static>(
     tokio::spawn(async move {
         loop {
             let message = tokio::select! {
-                message = inbound.message() => message,
+                message = inbound.next() => message.transpose(),
                 () = requests.closed() => return,
             };
             match message {

@@ -662,6 +662,7 @@ async fn health_and_reflection_are_served() {
         "agent.v1.Agent",
         "admin.v1.Admin",
         "access.v1.Access",
+        "backups.v1.Backup",
         "blobs.v1.Blob",
         "delegation.v1.Delegation",
         "problems.v1.Problem",

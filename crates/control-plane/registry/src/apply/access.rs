@@ -235,7 +235,7 @@ impl Step<'_> {
     }
 
     /// Its join tokens are revoked too: anyone with the node's disk may have them as well.
-    fn revoke_node(&mut self, key: KeyId) -> Result<(), Rejection> {
+    pub(super) fn revoke_node(&mut self, key: KeyId) -> Result<(), Rejection> {
         let node = self.state.access.nodes.get_mut(&key).ok_or(Rejection::UnknownNode)?;
         let tokens: Vec<TokenId> = node.token.iter().chain(&node.later_tokens).copied().collect();
         if !std::mem::replace(&mut node.revoked, true) {

@@ -13,6 +13,7 @@ mod networks;
 mod plan;
 mod preemption;
 mod roles;
+mod site;
 mod tasks;
 
 use proffer_types::Master;
