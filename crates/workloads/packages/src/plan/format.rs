@@ -91,6 +91,10 @@ pub(crate) struct PodType {
     wait_for: Option<Command>,
     clean_up: Option<Command>,
     refresh: Option<Command>,
+    backup: Option<Command>,
+    backup_log: Option<Command>,
+    /// The directory in the volume that the archive of `backup` is unpacked into.
+    pub backup_dir: Option<String>,
     /// The command of `health`.
     #[serde(skip)]
     probe: Option<Command>,
@@ -212,10 +216,14 @@ pub(crate) enum HookKind {
     WaitFor,
     CleanUp,
     Refresh,
+    /// Writes a backup of the volume.
+    Backup,
+    /// Writes the new part of the log.
+    BackupLog,
 }
 
 impl HookKind {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 16] = [
         Self::AfterReady,
         Self::BeforeStop,
         Self::BeforeRemove,
@@ -230,6 +238,8 @@ impl HookKind {
         Self::WaitFor,
         Self::CleanUp,
         Self::Refresh,
+        Self::Backup,
+        Self::BackupLog,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -248,6 +258,8 @@ impl HookKind {
             "wait_for",
             "clean_up",
             "refresh",
+            "backup",
+            "backup_log",
         ][self as usize]
     }
 }
@@ -344,6 +356,8 @@ impl PodType {
             HookKind::WaitFor => self.wait_for.as_ref(),
             HookKind::CleanUp => self.clean_up.as_ref(),
             HookKind::Refresh => self.refresh.as_ref(),
+            HookKind::Backup => self.backup.as_ref(),
+            HookKind::BackupLog => self.backup_log.as_ref(),
             HookKind::Health => self.probe.as_ref(),
             HookKind::BeforeSwitchover => self.before_switchover.as_ref(),
         }
@@ -365,6 +379,18 @@ impl PodType {
                 || self.clean_up.is_some())
         {
             return Err("`clean_up`, `once`, `auto_replace` and `caught_up` need a `volume`".into());
+        }
+        if self.backup.is_some() != self.backup_dir.is_some()
+            || (self.backup.is_some() && self.volume.is_none())
+        {
+            return Err("`backup` and `backup_dir` need each other, and a `volume`".into());
+        }
+        if self.backup_dir.as_deref().is_some_and(|dir| proffer_types::volume::check_component(dir).is_err())
+        {
+            return Err("`backup_dir` must be the name of a directory at the top of the volume".into());
+        }
+        if self.backup_log.is_some() && (self.backup.is_none() || self.lead.is_none()) {
+            return Err("`backup_log` needs `backup` and `lead`".into());
         }
         if self.quorum && self.caught_up.is_none() {
             return Err("`quorum` needs `caught_up`".into());

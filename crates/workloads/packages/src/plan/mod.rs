@@ -6,6 +6,7 @@
 
 mod act;
 mod actual;
+mod backups;
 mod context;
 mod copies;
 mod describe;
@@ -39,6 +40,7 @@ mod warnings;
 
 pub use act::{Actions, Hook, Launch, Operation, Step};
 pub use actual::{Actual, HookId, TaskName, TaskState};
+pub use backups::{BackupHook, PodVolume};
 pub use installation::{Installation, PodId};
 pub use orders::Verb;
 pub use origin::{Origin, Provenance};

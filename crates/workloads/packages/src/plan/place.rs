@@ -131,8 +131,7 @@ impl<'a> Survey<'a> {
     pub(crate) fn obstacle(&self, id: &PodId) -> Option<String> {
         let pod = &self.installation.pods[id];
         let (claim, needs_volume) = (self.claim(id), self.want(id).disk_bytes > 0 && pod.has_volume);
-        let advice =
-            "restore it with `proffer volume restore`, or replace the pod to start with an empty one";
+        let advice = "restore it with `proffer backup restore` or `proffer volume restore`, or replace the pod to start with an empty one";
         pod.place.as_ref()?;
         if needs_volume && self.is_adoptable(id) {
             return Some(format!(

@@ -307,7 +307,7 @@ discard() { mv "$PGDATA" "$PGDATA.old" && sync "${PGDATA%/*}" && rm -rf "$PGDATA
 
 # Completes or removes what an interrupted rewind or clone has left.
 tidy() {
-    rm -rf "$PGDATA.new" "$PGDATA.old"
+    rm -rf "$PGDATA.new" "$PGDATA.old" "${PGDATA%/*}/.proffer-log.old"
     if [ -e "$PGDATA.rewinding" ] || [ -d "$PGDATA.complete" ]; then
         [ ! -d "$PGDATA" ] || discard || exit
         [ ! -d "$PGDATA.complete" ] || mv "$PGDATA.complete" "$PGDATA" || exit
@@ -504,6 +504,31 @@ follow() {
     [ "$status" = 1 ] && is_stale && [ -z "$confirmed$cloned" ] && needs_clone=yes || exit "$status"
 }
 
+# Completes a restore from a backup: replays the archived WAL, up to the chosen time if there is one. No client can connect meanwhile.
+replay() {
+    local dir=${PGDATA%/*}/.proffer-log target
+    [ -d "$dir" ] && [ -d "$PGDATA" ] || return 0
+    target=$(sed 's/T/ /; s/Z$/+00/' "$dir/until")
+    [ -e "$dir/promoted" ] || touch "$PGDATA/recovery.signal" && rm -f "$PGDATA/standby.signal" && write_hba || exit
+    while [ ! -e "$dir/promoted" ]; do
+        log "replaying the archived WAL${target:+ up to $target}"
+        postgres "${flags[@]}" $(raised_limits) -c listen_addresses= -c hot_standby=off -c lc_messages=C -c logging_collector=off \
+            -c log_destination=stderr -c restore_command="[ -e '$dir/%f' ] && { cp '$dir/%f' '%p' || exit 126; }" \
+            -c recovery_end_command="touch '$dir/promoted' && sync '$dir'" \
+            -c recovery_target_time="$target" -c recovery_target_action=promote 2> "$run/replay" &
+        server=$!
+        while is_running "$server" && [ "$(control 'Database cluster state')" != 'in production' -o ! -e "$dir/promoted" ]; do tick; done
+        stop_server
+        grep -v 'restored log file' "$run/replay" >&2
+        [ ! -e "$dir/promoted" ] || break
+        # PostgreSQL stops only at a later commit. Without one, the end of the WAL is the chosen state.
+        [ -n "$target" ] && grep -q 'recovery ended before configured recovery target' "$run/replay" ||
+            fail 'the archived WAL cannot be replayed; restore to another time'
+        target=
+    done
+    rm -f "$PGDATA/recovery.signal" && mv "$dir" "$dir.old" && sync "$PGDATA" "${PGDATA%/*}" && rm -rf "$dir.old" || exit
+}
+
 await_primary() {
     until [ ! -e "$PGDATA/standby.signal" ] && [ "$(control 'Database cluster state')" = 'in production' ] && pg_isready --quiet; do
         is_running "$server" || fail 'the server has exited before it accepted writes'
@@ -585,6 +610,7 @@ configure "$@"
 tidy
 own_libraries=$(libraries)
 check_collation
+replay
 [ -d "$PGDATA" ] || [ "$POD_DATA" != first ] || initialize
 until is_chosen; do
     if join; then is_chosen || follow; else pause 5; fi
