@@ -241,6 +241,7 @@ impl Active {
         edge.exposure().into_iter().for_each(|warning| warn!("{warning}"));
         let mut settings = edge::settings::Reader::new(term.clone(), &edge);
         let mut edge = Edge::new(edge, identity.session, claims.clone(), &views, now);
+        let backups = Arc::new(Box::pin(crate::backups::Backups::load(term.clone())).await?);
         let (acme, certificates) = Box::pin(crate::acme::Worker::load(term.clone())).await?;
         edge.on_certificates(certificates);
         if let Ok(Some(inputs)) = Box::pin(settings.read(Default::default())).await {
@@ -262,7 +263,7 @@ impl Active {
         }));
         let settings = Box::pin(settings.follow(view.clone()));
         let (certificate_retries, retries) = mpsc::channel(16);
-        let acme = Box::pin(acme.run(view.clone(), retries));
+        let acme = Box::pin(acme.run(view.clone(), retries, Arc::clone(&backups)));
         let (monitor, inbox) = monitor::Client::new();
         metrics.follow(view.clone(), jobs.client.snapshots.clone(), monitor.clone());
         let (changes_in, changes) = mpsc::channel(CHANGES_WAITING);
@@ -284,7 +285,9 @@ impl Active {
             certificate_retries,
             pushed: Arc::new(crate::pushed::Images::new(store.clone(), admin.clone())),
             monitor: monitor.clone(),
+            backups,
         };
+        let backups = Box::pin(crate::backups::run(services.clone()));
         let monitoring = Box::pin(monitor::run(term.clone(), services.clone(), inbox));
         let copies = Box::pin(crate::pushed::run(services.clone()));
         let steps = Box::pin(crate::api::projects::steps::run(services.clone()));
@@ -332,6 +335,7 @@ impl Active {
             tokio::select! {
                 error = engine => error,
                 error = monitoring => error.into(),
+                error = backups => error.into(),
                 never = steps => match never {},
                 error = Box::pin(store::format::follow(upgrading)) => error.into(),
                 never = autoscaler => match never {},

@@ -116,6 +116,7 @@ pub struct Services {
     pub(crate) certificate_retries: mpsc::Sender<crate::acme::Retry>,
     pub(crate) pushed: Arc<crate::pushed::Images>,
     pub(crate) monitor: crate::monitor::Client,
+    pub(crate) backups: Arc<crate::backups::Backups>,
 }
 
 impl Services {

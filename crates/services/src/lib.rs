@@ -6,6 +6,7 @@ mod active;
 mod agents;
 mod api;
 mod autoscale;
+mod backups;
 pub mod config;
 pub mod daemon;
 mod digests;

@@ -145,6 +145,7 @@ impl Worker {
         mut self,
         mut views: watch::Receiver<Arc<View>>,
         mut retries: mpsc::Receiver<Retry>,
+        backups: Arc<crate::backups::Backups>,
     ) -> Infallible {
         // The first view has no routes.
         drop(views.changed().await);
@@ -160,7 +161,7 @@ impl Worker {
                     receipt = Some(sender);
                 }
             }
-            if let Err(error) = Box::pin(self.step(&views)).await {
+            if let Err(error) = Box::pin(self.step(&views, !backups.is_drill())).await {
                 debug!(
                     error = format!("{error:#}"),
                     "cannot store the state of the certificates; trying again"
@@ -197,7 +198,7 @@ impl Worker {
         }
     }
 
-    async fn step(&mut self, views: &watch::Receiver<Arc<View>>) -> anyhow::Result<()> {
+    async fn step(&mut self, views: &watch::Receiver<Arc<View>>, may_order: bool) -> anyhow::Result<()> {
         let (edge, now) = (Arc::clone(&views.borrow().edge), now_ms());
         let Some(settings) =
             edge.acme_settings().filter(|it| !it.directory.is_empty() || !self.stored.is_empty())
@@ -216,6 +217,7 @@ impl Worker {
         }
         let (mut book, mut running, mut begun) = (self.book.clone(), self.running.clone(), Vec::new());
         while is_on
+            && may_order
             && edge.is_serving()
             && running.len() < ORDERS_MAX
             && let Some(host) = book.next(&wanted, directory, &running, now)

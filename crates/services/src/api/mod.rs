@@ -3,6 +3,7 @@
 
 mod access;
 mod apps;
+mod backups;
 mod call;
 mod certificates;
 mod change;
@@ -43,6 +44,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use crate::Services;
 use call::Call;
 use fault::{Fault, Reply};
+pub(crate) use resume::resume_all;
 
 /// Answers requests until the session ends.
 pub(crate) async fn serve(services: Services, mut requests: ApiServer) {
@@ -82,6 +84,7 @@ async fn route(call: &Call) -> Reply {
         ["proffer", "v1", "scrape-targets"] => scraping::route(call),
         ["proffer", "v1", "problems"] => problems::list(call).await,
         ["proffer", "v1", "destinations", rest @ ..] => Box::pin(problems::destinations(call, rest)).await,
+        ["proffer", "v1", "backups", rest @ ..] => Box::pin(backups::route(call, rest)).await,
         ["proffer", "v1", "history", rest @ ..] => Box::pin(history::route(call, rest)).await,
         ["proffer", "v1", "pushed-images"] => Box::pin(pushed::route(call)).await,
         ["proffer", "v1", "volume-groups"] => volumes::list_groups(call),

@@ -396,7 +396,7 @@ fn workloads(call: &Call, new: &Installation, snapshot: &Snapshot) -> Result<Vec
 }
 
 /// Validates the tasks as the masters would, and lists the permissions that they take.
-fn needs(installation: &Installation) -> Result<Needs, Fault> {
+pub(super) fn needs(installation: &Installation) -> Result<Needs, Fault> {
     let role = Role::new(&installation.role).map_err(|error| Fault::new(422, error))?;
     let mut needs = Needs { roles: vec![role], ..Needs::default() };
     for (pod, task) in installation.samples()? {

@@ -1,11 +1,23 @@
 //! `/proffer/v1/resume`: undoes a teardown of the framework. Idempotent.
 
+use proffer_client::api::{Incoming, Request};
 use proffer_jobs::Jobs;
 use proffer_marathon::status::Resumed;
-use proffer_types::Action;
+use proffer_types::record::Rights;
+use proffer_types::{Action, Caller, Sight};
 
 use super::call::Call;
 use super::fault::{Reply, ok};
+
+/// The same for a restored site, whose administrator has asked for it before.
+pub(crate) async fn resume_all(services: &crate::Services) -> Result<(), String> {
+    let incoming = Incoming { request: Request::new("POST", "/proffer/v1/resume"), ..Incoming::default() };
+    let call = Call::new(services.clone(), incoming, &Sight::new(Caller::master(), Rights::Root));
+    route(&call)
+        .await
+        .map(drop)
+        .map_err(|fault| format!("{}; correct that, and run `proffer framework resume`", fault.text()))
+}
 
 pub(super) async fn route(call: &Call) -> Reply {
     call.only("POST")?;

@@ -229,7 +229,7 @@ pub(super) async fn check_move(call: &Call) -> Reply {
 }
 
 /// The workloads that share volumes, in the roles that the caller may change.
-fn groups<'a>(call: &'a Call, jobs: &'a proffer_jobs::Jobs) -> Vec<Group<'a>> {
+pub(super) fn groups<'a>(call: &'a Call, jobs: &'a proffer_jobs::Jobs) -> Vec<Group<'a>> {
     let is_relevant = |spec: &&Spec| spec.mounts().next().is_some() && call.access.changes(spec.role());
     let apps = call.view.desired.tree().services().values().map(|it| &it.spec);
     Group::all(&Vec::from_iter(apps.filter(is_relevant)), &Vec::from_iter(jobs.specs().filter(is_relevant)))
@@ -253,7 +253,7 @@ fn images(spec: &Spec) -> Vec<String> {
     all.filter(|(_, secret)| secret.is_none()).map(|(image, _)| image.clone()).collect()
 }
 
-fn objection(view: &View, spec: &Spec, number: u16, to: &Agent) -> Option<String> {
+pub(super) fn objection(view: &View, spec: &Spec, number: u16, to: &Agent) -> Option<String> {
     let others = volumes(&view.desired, &view.actual, spec.id(), spec.role()).into_iter();
     let others = others.filter(|(owner, _, state)| owner.number != number && *state == VolumeUse::Attached);
     let homes = BTreeMap::from_iter(others.map(|(owner, volume, _)| (owner.number, volume.agent)));

@@ -10,7 +10,7 @@ use proffer_types::text::hex;
 use serde::{Deserialize, Serialize};
 
 use crate::store::encode;
-use crate::store::monitor::{pack, unpack};
+use crate::store::side::{pack, unpack};
 
 pub(super) const PREFIX: &str = "history/";
 pub(crate) const RETENTION_MS: u64 = 7 * 24 * 3_600_000;

@@ -35,7 +35,7 @@ use tokio::time::{Instant, sleep_until};
 use tracing::{debug, info, warn};
 
 use crate::active::Term;
-use crate::store::monitor::{pack, unpack};
+use crate::store::side::{pack, unpack};
 use crate::store::{self, encode};
 use crate::{Error, Services, now_ms};
 use find::{Failures, Finder};
@@ -184,7 +184,7 @@ impl Monitor {
     async fn load(term: Term, services: Services) -> Result<Box<Self>, store::Error> {
         let (mut tracker, mut subscribers, mut histories) =
             (Tracker::default(), BTreeMap::new(), Histories::default());
-        for (key, value) in store::monitor::load(&term.store).await? {
+        for (key, value) in store::side::load(&term.store, store::side::MONITOR).await? {
             if let Some(name) = key.strip_prefix(DESTINATIONS) {
                 subscribers.extend(decode(&key, &value).map(|it| (name.to_owned(), (it, Link::default()))));
             } else if key == TRACKER {
@@ -321,6 +321,7 @@ impl Monitor {
             found.extend(finder.job(&report, entry, stalls.remove(entry.id())));
             pace.step().await;
         }
+        found.extend(services.backups.problems(now));
         found.extend(finder.certificates().chain(finder.edge()).chain(self.failing_destinations()));
         found.extend(self.tracker.current().filter(|it| finder.is_absent_proxy(it)).cloned());
 
@@ -333,7 +334,9 @@ impl Monitor {
             self.note(notes::of_turn(Turn::Worse(problem.clone()), problem.since_ms));
             self.note(notes::of_turn(Turn::Ended(problem.clone(), *until_ms), now));
         }
-        for (name, (subscriber, _)) in &mut self.subscribers {
+        // A drill must not page anybody, or keep the heartbeat of the real site alive.
+        let is_drill = self.services.backups.is_drill();
+        for (name, (subscriber, _)) in self.subscribers.iter_mut().filter(|_| !is_drill) {
             if outage.as_ref().is_some_and(|it| subscriber.report_past(it, now)) {
                 self.unsaved.insert(format!("{DESTINATIONS}{name}"));
             }
@@ -389,7 +392,7 @@ impl Monitor {
         };
         if !self.unsaved.is_empty() {
             let records = self.unsaved.iter().map(|key| (key.clone(), value(key))).collect();
-            Box::pin(store::monitor::commit(&self.term.store, records)).await?;
+            Box::pin(store::side::commit(&self.term.store, store::side::MONITOR, records)).await?;
             self.unsaved.clear();
         }
         Ok(())
@@ -411,9 +414,9 @@ impl Monitor {
 
     /// Starts what is due. Each delivery is a task of its own, so a slow one delays nothing.
     async fn deliver(&mut self) {
-        let now = now_ms();
+        let (now, is_drill) = (now_ms(), self.services.backups.is_drill());
         for (name, (subscriber, link)) in &mut self.subscribers {
-            let is_free = !link.is_busy && now >= link.retry_ms;
+            let is_free = !link.is_busy && now >= link.retry_ms && !is_drill;
             let Some(message) =
                 is_free.then(|| subscriber.next(self.has_leader && now >= link.repeat_ms, now)).flatten()
             else {

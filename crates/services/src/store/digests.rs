@@ -16,7 +16,9 @@ impl Store {
     pub(crate) async fn named_digests(&self, with_history: bool) -> Result<BTreeSet<String>, Error> {
         let mut entries = self.backend.get_state("").await?;
         entries.retain(|it| {
-            ![IMAGES, TAGS, super::monitor::PREFIX].iter().any(|prefix| it.key.starts_with(prefix))
+            ![IMAGES, TAGS, super::side::MONITOR, super::side::BACKUPS]
+                .iter()
+                .any(|prefix| it.key.starts_with(prefix))
         });
         entries.retain(|it| with_history || !(it.key.starts_with(HISTORY) || it.key.starts_with(RELEASES)));
         let mut found = BTreeSet::new();

@@ -11,7 +11,8 @@
 //! | `project/GROUP`, `rollout/GROUP`, `releases/GROUP`, `set/TEAM/ID` | those of [`projects`] |
 //! | `acme:HOST` | the orders and the back-off of an [automatic certificate](crate::acme) |
 //! | `pushed:ROLE DIGEST`, `pushed-tag:ROLE NAME` | the catalog of [pushed images](crate::pushed), which the masters read |
-//! | `monitor/…` | the problems, destinations and histories of the [`monitor`] |
+//! | `monitor/…` | the problems, destinations and histories of the [monitor](crate::monitor) |
+//! | `backup/…` | the target, the catalog and the restores of [backups](crate::backups) |
 //! | `edge:CLAIM`, `suspended:NAME`, `teardown` | plain values of the edge proxy and of a [teardown](crate::teardown) |
 
 mod budget;
@@ -19,11 +20,11 @@ mod digests;
 pub(crate) mod format;
 pub(crate) mod jobs;
 mod journal;
-pub(crate) mod monitor;
 pub(crate) mod packages;
 pub(crate) mod projects;
 mod record;
 pub(crate) mod services;
+pub(crate) mod side;
 #[cfg(test)]
 mod tests;
 

@@ -4,6 +4,7 @@
 mod advice;
 mod amounts;
 mod audit;
+pub mod backup;
 mod cluster;
 mod endpoint;
 mod event;

@@ -31,6 +31,8 @@ pub mod kind {
     pub const JOB_FAILING: &str = "job_failing";
     pub const CERTIFICATE_INVALID: &str = "certificate_invalid";
     pub const EDGE_UNAVAILABLE: &str = "edge_unavailable";
+    pub const BACKUP_FAILING: &str = "backup_failing";
+    pub const BACKUP_TARGET: &str = "backup_target";
     pub const DESTINATION_FAILING: &str = "destination_failing";
 }
 

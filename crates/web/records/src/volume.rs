@@ -117,7 +117,9 @@ impl Volume {
     /// What its state means and what to do; `None` if nothing needs attention.
     pub fn advice(&self) -> Option<String> {
         let name = &self.name;
-        let replace = format!("`proffer volume restore {name} FILE` or `proffer volume destroy {name}`");
+        let replace = format!(
+            "`proffer backup restore {name}`, `proffer volume restore {name} FILE` or `proffer volume destroy {name}`"
+        );
         Some(match VolumeState::from_name(&self.state) {
             Some(VolumeState::Missing) => {
                 format!("its agent cannot find the data: put it back or mount its disk, or run {replace}")
