@@ -5,6 +5,7 @@ mod admin;
 mod agent;
 pub(crate) mod apply;
 pub(crate) mod backup;
+pub(crate) mod backups;
 pub(crate) mod cluster;
 pub(crate) mod context;
 mod dev;
@@ -198,6 +199,9 @@ pub(crate) enum Verb {
     /// Tell people of problems: by chat, Alertmanager or e-mail. Only for administrators.
     #[command(subcommand)]
     Notify(monitor::NotifyVerb),
+    /// Back up the whole site on a schedule, and restore volumes, databases and sites.
+    #[command(subcommand)]
+    Backup(backups::BackupVerb),
     /// List, inspect and kill tasks, and run commands in them.
     #[command(subcommand)]
     Task(TaskVerb),

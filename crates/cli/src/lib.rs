@@ -119,6 +119,7 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
         Verb::Problems => cmd::problems::problems(&cluster, out).await?,
         Verb::History(args) => Box::pin(cmd::history::history(&cluster, args, out)).await?,
         Verb::Notify(verb) => Box::pin(cmd::notify::notify(&cluster, verb, out)).await?,
+        Verb::Backup(verb) => Box::pin(cmd::backups::backup(&cluster, verb, out)).await?,
         Verb::Task(verb) => return cmd::task::task(&cluster, verb, out).await,
         Verb::Ps(args) => cmd::task::ps(&cluster, args, out).await?,
         Verb::Logs(args) => return cmd::task::task(&cluster, TaskVerb::Logs(args), out).await,

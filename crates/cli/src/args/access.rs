@@ -51,6 +51,15 @@ pub(crate) struct InitArgs {
     /// Agent runtime directory, for a new configuration file [default: /run/proffer].
     #[arg(long, value_name = "DIR", value_parser = directory, requires = "with_agent")]
     pub(crate) runtime_dir: Option<PathBuf>,
+    /// Restore a site from this backup target, on new machines. Its workloads wait for `proffer backup take-over`.
+    #[arg(long, value_name = "URL", requires = "recovery_key", conflicts_with = "network_pool")]
+    pub(crate) restore: Option<String>,
+    /// The file with the output of `proffer auth recovery-key`, or - for standard input.
+    #[arg(long, value_name = "FILE", requires = "restore")]
+    pub(crate) recovery_key: Option<PathBuf>,
+    /// A file with the target's credentials, as for `proffer backup target`.
+    #[arg(long, value_name = "FILE", value_parser = parse::env_file, requires = "restore")]
+    pub(crate) env_file: Option<parse::EnvFile>,
     /// Range for named networks, which nothing else in the site may use [default: one that seems unused].
     #[arg(long, value_name = "CIDR", value_parser = network::parse_subnet)]
     pub(crate) network_pool: Option<network::Ipv4Net>,
@@ -91,6 +100,9 @@ pub(crate) struct JoinArgs {
     /// [default: the local address of the route to the masters].
     #[arg(long, value_name = "HOST:PORT", value_parser = address)]
     pub(crate) advertise: Option<String>,
+    /// With a token for masters: also join this machine as an agent, so that it runs tasks.
+    #[arg(long)]
+    pub(crate) agent: bool,
     /// Make this a public agent: its resources are reserved for slave_public, and it can run the edge proxy.
     #[arg(long)]
     pub(crate) public: bool,

@@ -63,7 +63,7 @@ fn shadowed_package(words: &[OsString]) -> Option<String> {
         let matches = definition.try_get_matches_from(words);
         matches.is_ok_and(|it| it.subcommand_name() == Some(name))
     };
-    ["doctor", "whoami", "context", "certificate", "problems", "notify"]
+    ["doctor", "whoami", "context", "certificate", "problems", "notify", "backup"]
         .into_iter()
         .find(is_meant)
         .map(str::to_owned)

@@ -20,7 +20,9 @@ use proffer_types::record::Grant;
 use proffer_types::states::MasterRole;
 use toml::Value;
 
+use super::Cluster;
 use super::auth::tokens::{self, Made};
+use super::backups::site::{self, Origin, State};
 use super::join::{self, preflight};
 use crate::args::access::{InitArgs, JoinArgs, Places};
 use crate::args::reset::Daemon;
@@ -30,7 +32,7 @@ use crate::node::service::Service;
 use crate::node::settings::{DATA_DIR, File, Master, has_state, keys_beside};
 use crate::node::{self, address, http, install, pool, root, stop};
 use crate::parse::Masters;
-use crate::render::{Out, tell};
+use crate::render::{Out, tell, text};
 
 const PORT: u16 = 5050;
 /// One look at a master that begins.
@@ -44,6 +46,7 @@ const AGENT_TTL: Duration = Duration::from_secs(5 * 60);
 pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "init")?;
     let path = args.places.config_dir.join("master.toml");
+    let origin = Origin::of(&args)?;
     let existing = Master::read(&args.places.config_dir)?;
     let is_new = existing.is_none();
     let plan = if let Some(master) = existing {
@@ -57,11 +60,20 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
         plan
     };
     check(&args, &plan, out).await?;
+    let state = match &origin {
+        Some(origin) if !has_state(&plan.data_dir) => {
+            Some(node::with_progress(out, "reading the backups", origin.download()).await?)
+        }
+        _ => None,
+    };
     install::ensure(&args.places, &plan.data_dir, out)?;
     if is_new {
         write(&plan, &args.places, &path)?;
     }
     let master = Master::read(&args.places.config_dir)?.expect("it was read or written just now");
+    if let Some(origin) = &origin {
+        return Box::pin(restore(&args, &master, (origin, state), is_new, out)).await;
+    }
     let runs = http::listens(master.local).await;
     let is_insecure = runs && Keyring::open(&master.keys_dir).map_err(root::unusable)?.is_none();
     let admin = match start(&master, &args.places, runs, is_insecure, out).await {
@@ -92,6 +104,58 @@ pub(crate) async fn init(args: InitArgs, out: &Out) -> Result<(), Failure> {
     print(&master.advertise, &access, [&masters, &agents, &own], out)
 }
 
+/// Starts a master from `state`. Without one, continues an interrupted restore.
+async fn restore(
+    args: &InitArgs,
+    master: &Master,
+    (origin, state): (&Origin, Option<State>),
+    is_new: bool,
+    out: &Out,
+) -> Result<(), Failure> {
+    if let Some(state) = state {
+        let installed = node::make_keys_dir(&master.data_dir, &master.keys_dir)
+            .and_then(|()| state.install(&Daemon::Master.settings(&args.places)));
+        match installed {
+            Err(failure) if is_new => return Err(undo(master, &args.places, failure).await),
+            installed => installed?,
+        }
+        tell!("restored the cluster's state as of {}", text::second(state.time_ms));
+    }
+    if !Keyring::open(&master.keys_dir)
+        .map_err(root::unusable)?
+        .is_some_and(|it| origin.has_key(&it.cluster_key))
+    {
+        return Err(site::occupied());
+    }
+    let admin = start(master, &args.places, http::listens(master.local).await, false, out).await?;
+    node::services::start(master, &args.places);
+    let cluster = Cluster { admin: admin.clone(), ..Cluster::new(vec![master.local.to_string()], out) };
+    origin.connect(&cluster).await?;
+    let pin = tokens::pin(&access::get(&admin).await?)?;
+    join_agent(args, master, &admin, pin, out).await?;
+    let join = |token: Made, flag: &str| {
+        format!(
+            "proffer join {} {}{flag}{}",
+            master.advertise,
+            *token.text,
+            if args.edge { " --edge" } else { "" }
+        )
+    };
+    let masters = join(
+        tokens::join_token(&admin, pin, NodeKind::Master, None, None).await?,
+        if args.agent || args.edge { " --agent" } else { "" },
+    );
+    let agents = join(tokens::join_token(&admin, pin, NodeKind::Agent, None, None).await?, "");
+    let text = format!(
+        "{masters}    # on 2 more masters, within 30 minutes\n{agents}    # on up to 10 agents, within an hour\n\
+         sudo proffer backup take-over    # once all have joined: restores the volumes, and starts the workloads\n"
+    );
+    out.said(
+        &serde_json::json!({"master": master.advertise, "join_master": masters, "join_agent": agents}),
+        &text,
+    )
+}
+
 /// Returns whether an agent was asked for.
 async fn join_agent(
     args: &InitArgs,
@@ -101,13 +165,23 @@ async fn join_agent(
     out: &Out,
 ) -> Result<bool, Failure> {
     let Some(agent) = agent_args(args, master.local.to_string()) else { return Ok(false) };
+    enroll_agent(agent, admin, pin, out).await.map(|()| true)
+}
+
+/// Joins a master's machine as an agent too, with a token that the master creates.
+pub(super) async fn enroll_agent(
+    agent: JoinArgs,
+    admin: &AdminClient,
+    pin: Pin,
+    out: &Out,
+) -> Result<(), Failure> {
     let token = tokens::join_token(admin, pin, NodeKind::Agent, Some(1), Some(AGENT_TTL)).await?;
     let agent = JoinArgs { token: Some(token.text.to_string()), ..agent };
     let (_, sentence) = Box::pin(join::enroll(agent, out)).await?;
     if !out.is_quiet() {
         tell!("{sentence}");
     }
-    Ok(true)
+    Ok(())
 }
 
 /// The `join` that `--agent` stands for, without its token.
@@ -119,6 +193,7 @@ fn agent_args(args: &InitArgs, master: String) -> Option<JoinArgs> {
         replace: None,
         listen: None,
         advertise: None,
+        agent: false,
         public: false,
         edge: args.edge,
         work_dir: args.work_dir.clone(),

@@ -39,8 +39,20 @@ const MASTER_STAGING: &str = "joining-master";
 
 pub(crate) async fn join(args: JoinArgs, out: &Out) -> Result<(), Failure> {
     node::needs_root(&args.places, "join")?;
-    let (record, sentence) = enroll(args, out).await?;
+    let (record, sentence) = enroll(args.clone(), out).await?;
+    if args.agent && record["node"] == "master" {
+        Box::pin(add_agent(args, out)).await?;
+    }
     out.said(&record, &sentence)
+}
+
+/// Joins the machine of a new master as an agent too. `--listen` and `--advertise` were the master's.
+async fn add_agent(args: JoinArgs, out: &Out) -> Result<(), Failure> {
+    let (keyring, _) = root::keyring(&args.places.config_dir)?;
+    let admin = admin::AdminClient::new(&args.addresses.0).with_credentials(root::credentials(&keyring)?);
+    let pin = super::auth::tokens::pin(&access::get(&admin).await?)?;
+    let agent = JoinArgs { token_file: None, replace: None, listen: None, advertise: None, ..args };
+    super::init::enroll_agent(agent, &admin, pin, out).await
 }
 
 /// Joins, and returns the result as JSON and as a sentence.
@@ -68,7 +80,7 @@ pub(super) async fn enroll(args: JoinArgs, out: &Out) -> Result<(serde_json::Val
     if let Some(problem) = &joined.problem {
         tell!("proffer: the node is registered, but will not be able to connect: {problem}");
     }
-    if let Some(flag) = exposure(&args).filter(|_| joined.master.is_some()) {
+    if let Some(flag) = exposure(&args).filter(|_| joined.master.is_some() && !args.agent) {
         tell!("proffer: this token is for masters, so --{flag} is ignored");
     }
     let dir = if joined.master.is_some() { &before.data_dir } else { &before.work_dir };

@@ -5,6 +5,7 @@ pub(crate) mod agent;
 mod audit;
 pub(crate) mod auth;
 mod backup;
+pub(crate) mod backups;
 pub(crate) mod certificate;
 pub(crate) mod cluster;
 pub(crate) mod complete;

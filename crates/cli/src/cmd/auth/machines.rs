@@ -94,7 +94,7 @@ pub(crate) async fn revoke_master(
     id: MasterId,
     out: &Out,
 ) -> Result<Vec<MasterRow>, Failure> {
-    let admin = &cluster.admin;
+    let (admin, has_backups) = (&cluster.admin, crate::cmd::backups::is_active(cluster).await);
     let known = access::get(admin).await?;
     if known.authorities.is_empty() {
         return Err(Failure::new(Code::Conflict, "this cluster is not secured, so it has no keys to rotate")
@@ -134,6 +134,9 @@ pub(crate) async fn revoke_master(
                 .collect()
         }
     };
+    if has_backups {
+        Box::pin(crate::cmd::backups::for_current_key(cluster)).await;
+    }
     announce(id, &known, &left_out, out);
     Ok(masters)
 }

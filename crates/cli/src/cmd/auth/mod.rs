@@ -73,7 +73,11 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
         AuthVerb::Ca => keys::authorities(cluster, out).await?,
         AuthVerb::RecoveryKey => keys::recovery_key(out)?,
         AuthVerb::RotateKey => {
+            let has_backups = super::backups::is_active(cluster).await;
             access::change(&cluster.admin, Order::ReplaceKeys(ReplaceKeys { stolen: false })).await?;
+            if has_backups {
+                Box::pin(super::backups::for_current_key(cluster)).await;
+            }
             let sentence = format!(
                 "rotated the cluster key and the CA. Save the new key (`sudo proffer auth recovery-key`): new backups need it, \
                  and older ones need the previous key. {AFTER_ROTATION}"
