@@ -6,6 +6,7 @@
 
 mod agent;
 mod agents;
+mod backups;
 mod catalog;
 mod cli;
 mod columns;
@@ -55,6 +56,7 @@ mod words;
 
 pub use agent::agent;
 pub use agents::agents;
+pub use backups::backups;
 pub use catalog::{Catalog, InstallForm, catalog, install_form};
 pub use cli::cli;
 pub use events::events;

@@ -107,6 +107,19 @@ pub(crate) fn task(state: &str) -> State {
     State::new(state, look)
 }
 
+pub(crate) fn protection(state: proffer_records::backup::Protection) -> State {
+    use proffer_records::backup::Protection::{Excluded, Failed, Good, Overdue, Pending, Removed, Running};
+    let look = match state {
+        Good => ("", DISC),
+        Pending => ("", DOTTED),
+        Running => ("", HALF),
+        Failed => (BAD, CROSS),
+        Overdue => (WARN, GLASS),
+        Excluded | Removed => (PAST, RING),
+    };
+    State::new(state.name(), look)
+}
+
 pub(crate) fn certificate(state: proffer_marathon::status::CertificateState) -> State {
     use proffer_marathon::status::CertificateState::{Failed, Pending, Valid};
     let look = match state {

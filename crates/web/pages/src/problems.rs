@@ -31,6 +31,7 @@ pub(crate) fn object_url(subject: &str, object: &str) -> String {
         "framework" => url::framework(object),
         "agent" | "edge" => url::query("/ui/agents", &[("view", "table"), ("q", object.trim_matches('*'))]),
         "master" | "daemon" => "/ui/masters".into(),
+        "backup" => "/ui/backups".into(),
         "certificate" => "/ui/certificates".into(),
         _ => "/ui/problems".into(),
     }

@@ -148,6 +148,10 @@ pub fn volume(frame: &Frame, volume: &Volume, used_by: &[String]) -> Page {
         Fact::text("Size limit", limit),
         Fact::text("Labels", storage::labels(&volume.labels)),
         Fact::new("Created", created),
+        Fact::new(
+            "Backups",
+            Word::link("Show the last good one", url::query("/ui/backups", &[("q", &volume.name)])),
+        ),
     ];
     Page::of(&One {
         top: Top::new(frame, Place::Volumes, volume.name.clone()),

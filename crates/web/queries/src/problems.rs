@@ -190,7 +190,7 @@ fn volumes(view: &View) -> Vec<Problem> {
                 .of(&volume.role)
                 .on(Some(host))
         };
-        let replace = format!("run `proffer volume restore {name} FILE`");
+        let replace = format!("run `proffer backup restore {name}` or `proffer volume restore {name} FILE`");
         let grow = format!(
             "Delete data in it, or run `proffer volume grow {name} --size SIZE`. For a package, raise its option for the disk instead"
         );

@@ -137,7 +137,7 @@ impl Reader {
 
     /// Whether the page can change without an event of the masters.
     fn is_polled(&self) -> bool {
-        ["/ui/services", "/ui/deployments", "/ui/certificates", "/ui/jobs", "/ui/networks"]
+        ["/ui/services", "/ui/deployments", "/ui/certificates", "/ui/backups", "/ui/jobs", "/ui/networks"]
             .iter()
             .any(|top| self.address.starts_with(top))
     }

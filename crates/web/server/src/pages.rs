@@ -250,6 +250,7 @@ pub(super) async fn render(
             let asked = html::HistoryPage { object, since, until, ..Default::default() };
             Box::pin(monitoring::history(web, connection, frame, asked)).await
         }
+        ["backups"] => Box::pin(service_views::backups(web, connection, frame, given("q"))).await,
         ["certificates"] => Box::pin(service_views::certificates(web, connection, frame)).await,
         ["deployments"] => Box::pin(service_views::deployments(web, connection, frame)).await,
         ["services", id @ ..] => {

@@ -35,6 +35,21 @@ struct CertificateList {
     certificates: Vec<Certificate>,
 }
 
+/// `/ui/backups`.
+pub(super) async fn backups(
+    web: &Web,
+    connection: &Connection,
+    frame: Frame,
+    filter: String,
+) -> Result<Page, Fault> {
+    let (status, problem) = match get(web, connection, "/backups/status").await {
+        Ok(status) => (status, String::new()),
+        Err(Fault::Problem(problem)) => (Default::default(), sentences(&problem)),
+        Err(other) => return Err(other),
+    };
+    background::run(move || html::backups(&frame, &status, &filter, &problem)).await
+}
+
 /// `/ui/certificates`.
 pub(super) async fn certificates(web: &Web, connection: &Connection, frame: Frame) -> Result<Page, Fault> {
     let (all, problem) = match get::<CertificateList>(web, connection, "/certificates").await {

@@ -145,7 +145,9 @@ impl Assessment<'_> {
             } else {
                 "`proffer volume create`"
             };
-            let help = format!("`proffer volume restore {name} FILE`, or {create} to start empty");
+            let help = format!(
+                "`proffer backup restore {name}` or `proffer volume restore {name} FILE`, or {create} to start empty"
+            );
             return Some(Obstacle {
                 cause: Cause::Volume,
                 message: format!("Waiting for the volume {name}, which does not exist yet."),

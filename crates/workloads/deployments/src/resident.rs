@@ -186,7 +186,7 @@ impl<'a> Assessment<'a> {
         let home = home(self.actual, spec, owner);
         volumes_of(self.actual, spec, owner).find_map(|volume| {
             let (name, agent) = (&volume.name, self.actual.agent(volume.agent));
-            let restore = format!("`proffer volume restore {name} FILE`");
+            let restore = format!("`proffer backup restore {name}` or `proffer volume restore {name} FILE`");
             let destroy = format!("`proffer volume destroy {name}` to start empty");
             let wipe = match spec.mounts().any(|(mounted, _)| mounted == *name) {
                 true => destroy.clone(),

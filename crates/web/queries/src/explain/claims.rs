@@ -83,7 +83,7 @@ fn obstacle(view: &View, volume: &PersistentVolume) -> Option<Obstacle> {
     let name = &volume.info.name;
     let agent = view.registry.agent(volume.agent);
     let host = agent.map_or_else(|| "its agent".to_owned(), |agent| text::clean(&agent.info.hostname));
-    let restore = || format!("run `proffer volume restore {name} FILE`");
+    let restore = || format!("run `proffer backup restore {name}` or `proffer volume restore {name} FILE`");
     let unusable = match volume.state {
         VolumeState::Creating | VolumeState::Ready => None,
         VolumeState::Restoring => Some((format!("It waits on {host} for the data of a backup."), restore())),
