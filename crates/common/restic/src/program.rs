@@ -17,6 +17,8 @@ use crate::{CLUSTER, Target};
 /// How to get the program.
 pub const INSTALL: &str = "install restic 0.18 or later: Debian 13 and conda-forge have it, or copy the program from its \
                            makers' release into /usr/local/bin";
+/// Precedes the URL of a repository that does not exist.
+pub const NO_REPOSITORY: &str = "there is no repository at";
 const VERSION_MIN: (u32, u32) = (0, 18);
 const POLL: Duration = Duration::from_millis(10);
 /// After SIGINT, restic needs a moment to remove its lock.
@@ -25,7 +27,8 @@ const GRACE: Duration = Duration::from_secs(5);
 const RETRY_GAP_MAX: Duration = Duration::from_secs(100);
 const LINE_BYTES_MAX: usize = 400;
 /// What restic says of data that is missing or damaged.
-const DAMAGE: [&str; 7] = [
+const DAMAGE: [&str; 8] = [
+    "packs from index missing",
     "ciphertext verification failed",
     "not found in repository",
     "not found in index",
@@ -40,7 +43,7 @@ const DAMAGE: [&str; 7] = [
 pub enum Error {
     #[error("{0}; {INSTALL}")]
     Program(String),
-    #[error("there is no repository at {0}")]
+    #[error("{NO_REPOSITORY} {0}")]
     NoRepository(String),
     #[error(
         "the recovery key does not open {0}: it belongs to another cluster, or to another key of this one"

@@ -10,7 +10,7 @@ use proffer_client::sealed::{Sealed, from_text, to_text};
 use proffer_client::volumes::{Volume, VolumeFilter};
 use proffer_cluster::AgentId;
 use proffer_packages::plan::BackupHook;
-use proffer_records::backup::{CLUSTER, Mode};
+use proffer_records::backup::{Attempt, CLUSTER, Mode};
 use proffer_restic::{CLAIMS_HOST, Kind, Record, Target, VolumeFacts};
 use proffer_types::team::CLUSTER_ROLE;
 use proffer_types::volume::VolumeState;
@@ -233,6 +233,7 @@ pub(super) async fn perform(services: &Services, running: Arc<Running>) -> Arc<R
     match result {
         Ok(()) => debug!(work = ?running.task.work, "a backup job has ended"),
         Err(cause) => {
+            _ = Box::pin(worker.note_missing(&cause)).await;
             let (agent, cause) = (
                 services.view().agent_text(running.task.agent),
                 cause.text.lines().next().map(str::to_owned),
@@ -296,6 +297,38 @@ impl Worker<'_> {
             self.backups.shared().check.note(&result, self.started_ms, now_ms());
         }
         result.map(drop)
+    }
+
+    /// Forgets a team's repository that has disappeared from a target that works. The next backup creates it again.
+    async fn note_missing(&self, cause: &Cause) -> Result<(), Cause> {
+        let is_missing = |name: &&String| {
+            cause.text.contains(proffer_restic::NO_REPOSITORY) && cause.text.ends_with(&format!("/{name}"))
+        };
+        let task = &self.running.task;
+        let found = task
+            .repositories
+            .iter()
+            .find(is_missing)
+            .filter(|_| !task.team.is_empty() && self.state.site.mode == Mode::Active);
+        let Some(name) = found else { return Ok(()) };
+        self.backups.read_claims(&[task.agent]).await?;
+        self.edit(|state, now| {
+            state.each_item(|_, item| {
+                if item.listed().any(|it| it.repository == *name) {
+                    let error = Some(format!(
+                        "the repository {name} has disappeared from the target, with its backups"
+                    ));
+                    item.verification = Some(Attempt { started_ms: now, error });
+                    item.want(now);
+                }
+            });
+            state.merge(name, &[], true);
+            if let Some(it) = state.site.repositories.get_mut(name) {
+                (it.exists, it.must_scan, it.prune_ms, it.failure) = (false, false, None, None);
+            }
+            state.item(CLUSTER).want(now);
+        })
+        .await
     }
 
     async fn maintained(&self, name: &str, result: Result<(), Cause>) -> Result<(), Cause> {
@@ -362,7 +395,13 @@ impl Worker<'_> {
         snapshots.retain(|it| !expired.contains(&it.id));
         self.edit(|state, _| state.merge(name, &snapshots, true)).await?;
         if prune {
-            self.run(name, Job::Forget(pb::Forget { snapshots: Vec::new(), prune })).await?;
+            match self.run(name, Job::Forget(pb::Forget { snapshots: Vec::new(), prune })).await {
+                // Its space is freed once the damaged backups have expired.
+                Err(cause) if cause.is_damage && !repository.team.is_empty() => {
+                    self.edit(|state, now| state.abandon(name, now)).await?
+                }
+                other => drop(other?),
+            }
         }
         self.edit(|state, _| {
             let repository = state.site.repositories.entry(name.into()).or_default();

@@ -8,7 +8,7 @@ use proffer_records::backup::{CLUSTER, Mode};
 use proffer_restic::{Kind, repository_name};
 
 use super::catalog::DAY_MS;
-use super::state::{Backup, Failure, Item, State, team_of};
+use super::state::{Failure, Item, State, team_of};
 use super::world::{Source, World};
 
 /// With the time of one upload, this is what a database can lose.
@@ -142,13 +142,13 @@ impl State {
         }
     }
 
-    /// Gives new repositories to the team of a damaged backup. In the old ones, restic would reuse the damaged data.
-    pub(super) fn abandon(&mut self, damaged: &Backup, now: u64) {
-        let (name, team) = (&damaged.record.name, team_of(&damaged.record.name));
-        if self.site.mode != Mode::Active
-            || team.is_empty()
-            || damaged.repository != self.repository_for(name, false)
-        {
+    /// Gives new repositories to the team of a damaged one. In the old ones, restic would reuse the damaged data.
+    pub(super) fn abandon(&mut self, repository: &str, now: u64) {
+        let team = &*self.site.repositories.get(repository).map(|it| it.team.clone()).unwrap_or_default();
+        let is_current = [false, true]
+            .iter()
+            .any(|is_log| self.repository_for(&format!("{team}/"), *is_log) == repository);
+        if self.site.mode != Mode::Active || team.is_empty() || !is_current {
             return;
         }
         *self.site.renewals.entry(team.into()).or_default() += 1;
@@ -211,7 +211,7 @@ impl State {
                 self.item(name);
             }
             let item = &self.items[name];
-            let newest = item.good().next().map(|it| it.record.started_ms);
+            let newest = item.current(source).map(|it| it.record.started_ms);
             let wanted = match (source.kind, newest) {
                 _ if item.is_excluded => None,
                 (Kind::Volume, _) if saves => Some(now),
@@ -249,8 +249,10 @@ impl State {
             Failure::hurry(&mut item.failure);
         }
         let log = &mut item.log;
-        log.archives
-            .insert(archive, super::state::Archive { repository: repository.into(), until_ms: started_ms });
+        log.archives.insert(
+            archive,
+            super::state::Archive { repository: repository.into(), until_ms: started_ms, damage: None },
+        );
         log.next_ms = started_ms + LOG_PERIOD_MS;
         if !cursor.is_empty() {
             log.batch += u64::from(cursor.split(' ').next() != log.cursor.split(' ').next());

@@ -71,7 +71,7 @@ impl Item {
                 .listed()
                 .next_back()
                 .is_some_and(|it| it.record.volume.uid != record.volume.uid),
-            damage: backup.damage.clone(),
+            damage: backup.damage.clone().or_else(|| self.archive(backup)?.damage.clone()),
         }
     }
 }
@@ -113,7 +113,7 @@ impl Report {
             .and_then(|it| it.error)
             .or_else(|| Some(format!("it is archived only up to {}", second(behind?.until_ms))));
         error.filter(|_| has_log).or_else(|| {
-            Some(format!("it has a gap before {}, because its database was replaced or had recycled it; a new base backup follows", second(gap?)))
+            Some(format!("it has a gap from {} to the next base backup, because its database was replaced or had recycled it", second(gap?)))
         })
     }
 
@@ -147,7 +147,7 @@ impl Report {
                 Protection::Overdue
             }
             () if saving.is_some() => Protection::Running,
-            () if item.good().next().is_some() => Protection::Good,
+            () if source.and_then(|it| item.current(it)).is_some() => Protection::Good,
             () => Protection::Pending,
         };
         shown::Source {
@@ -302,7 +302,7 @@ impl Report {
             (Protection::Removed | Protection::Excluded, ..) => return None,
             (_, Some(failure), ..) if self.world.sources.get(name).is_some_and(|it| it.is_restoring) => {
                 let remedy = format!(
-                    "Correct that, and run `proffer backup restore {name}`; --at chooses an earlier backup"
+                    "Correct that, and repeat the restore; --at chooses an earlier backup. After a take-over, run `proffer backup restore {name}`"
                 );
                 (format!("The restore of {name} has failed"), failure.error?, remedy)
             }

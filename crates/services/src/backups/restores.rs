@@ -35,8 +35,18 @@ fn transient(text: impl Into<String>) -> Cause {
 
 /// Records whether a backup could be read.
 fn note_read(state: &mut State, backup: &Backup, result: &Result<(), Cause>, now: u64) {
-    if result.as_ref().is_err_and(|it| it.is_damage) {
-        state.abandon(backup, now);
+    if let Some(cause) = result.as_ref().err().filter(|it| it.is_damage) {
+        state.abandon(&backup.repository, now);
+        if cause.text.contains(proffer_restic::LOG_DAMAGE) {
+            let archives = &mut state.item(&backup.record.name).log.archives;
+            backup
+                .record
+                .log
+                .and_then(|id| archives.get_mut(&id))
+                .into_iter()
+                .for_each(|it| it.damage = Some(cause.text.clone()));
+            return;
+        }
     }
     let item = state.item(&backup.record.name);
     let Some(stored) = item.backups.iter_mut().find(|it| it.record.snapshot == backup.record.snapshot) else {
@@ -44,9 +54,7 @@ fn note_read(state: &mut State, backup: &Backup, result: &Result<(), Cause>, now
     };
     match result {
         Ok(()) => stored.verified_ms = Some(now),
-        Err(cause) if cause.is_damage && !cause.text.contains(proffer_restic::LOG_DAMAGE) => {
-            stored.damage = Some(cause.text.clone())
-        }
+        Err(cause) if cause.is_damage => stored.damage = Some(cause.text.clone()),
         Err(_) => {}
     }
 }

@@ -7,6 +7,8 @@ use proffer_records::backup::{Attempt, CLUSTER, Mode, Schedule, Unprotected};
 use proffer_restic::{Record, VolumeFacts};
 use serde::{Deserialize, Serialize};
 
+use super::world::Source;
+
 /// A lost connection is retried so often before it counts as a failure.
 const TRANSIENT_MAX: u32 = 5;
 const TRANSIENT_PAUSE_MS: u64 = 3_000;
@@ -180,6 +182,8 @@ pub(crate) struct Archive {
     pub(crate) repository: String,
     /// It has every commit up to this time.
     pub(crate) until_ms: u64,
+    /// Why a part of it cannot be read. The times before that part can still be restored.
+    pub(crate) damage: Option<String>,
 }
 
 impl Item {
@@ -190,6 +194,11 @@ impl Item {
     /// Those that can be restored, newest first.
     pub(crate) fn good(&self) -> impl Iterator<Item = &Backup> {
         self.listed().rev().filter(|it| it.damage.is_none())
+    }
+
+    /// The newest good backup, unless that is of an earlier volume with the source's name.
+    pub(crate) fn current(&self, source: &Source) -> Option<&Backup> {
+        self.good().next().filter(|it| source.uid.is_none_or(|uid| uid == it.record.volume.uid))
     }
 
     /// Orders a backup that starts at `at_ms` or later.

@@ -28,6 +28,8 @@ pub(crate) struct World {
 pub(crate) struct Source {
     pub(crate) kind: Kind,
     pub(crate) volume: Option<String>,
+    /// Of its volume, unless replicas take turns.
+    pub(crate) uid: Option<u64>,
     /// The agent that has it. Any one can take the cluster's state.
     pub(crate) agent: Option<AgentId>,
     /// Why it cannot be backed up now.
@@ -87,6 +89,10 @@ impl World {
             };
             let source = Source {
                 volume: Some(volume.name.clone()),
+                uid: pod
+                    .is_none_or(|it| !it.is_leader_only)
+                    .then_some(volume.uid)
+                    .filter(|_| volume.state == VolumeState::Ready),
                 agent: Some(volume.agent),
                 is_restoring: volume.state == VolumeState::Restoring,
                 obstacle,

@@ -115,7 +115,10 @@ pub(crate) async fn backup(cluster: &Cluster, verb: BackupVerb, out: &Out) -> Re
                     show::names(&order("remove", Some(&id), true).await?.names)
                 ))?;
             }
-            said(&order("remove", Some(&id), false).await?, "removed all backups of")
+            said(
+                &order("remove", Some(&id), false).await?,
+                "these backups are no longer listed, and will be deleted from the target:",
+            )
         }
         BackupVerb::Prune => {
             let ordered = order("prune", None, false).await?;

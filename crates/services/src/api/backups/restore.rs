@@ -417,7 +417,7 @@ impl<'a> Planner<'a> {
                 ));
             }
         };
-        let mut sources = select::sources(self.call, &self.state, &self.world, Some(id))?;
+        let mut sources = select::sources(self.call, &self.state, &self.world, self.request.id.as_deref())?;
         sources.retain(|name| {
             self.state.items.get(name).is_none_or(|it| it.listed().all(|it| it.record.kind == Kind::Volume))
         });
@@ -563,9 +563,11 @@ pub(super) async fn start(call: &Call) -> Reply {
     let state = Arc::clone(&planner.state);
     for backup in planner.restore.parts.clone().iter().filter_map(|it| it.backup.as_ref()) {
         let earlier = state.items.get(&backup.record.name).and_then(|it| it.of_earlier_volumes().next());
-        if let Some(earlier) = earlier.filter(|_| planner.request.at_ms.is_none()) {
+        if let Some(earlier) =
+            earlier.filter(|it| planner.request.at_ms.is_none() && it.record.bytes / 2 > backup.record.bytes)
+        {
             let why = format!(
-                "an earlier volume with this name, which needs --at {}",
+                "an earlier, larger volume with this name, which needs --at {}",
                 second(earlier.record.time_ms)
             );
             planner.skip(&backup.record.name, why);

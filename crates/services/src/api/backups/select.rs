@@ -46,6 +46,7 @@ pub(super) fn sources(
 ) -> Result<Vec<String>, Fault> {
     let all =
         BTreeSet::from_iter(state.items.keys().chain(world.sources.keys()).filter(|name| sees(call, name)));
+    let is_role = id.is_some_and(|id| id.ends_with('/'));
     let Some(id) = id.map(|id| id.trim_matches('/')) else { return Ok(all.into_iter().cloned().collect()) };
     let exact = source_name(id, world.pods.get(id).map(|(_, pod)| pod));
     if all.contains(&exact) {
@@ -64,12 +65,15 @@ pub(super) fn sources(
             .chain(jobs.jobs.specs())
             .filter(|it| is_within(it.id()) || it.id().as_str().replace('.', "/") == job);
         let mounted = BTreeSet::from_iter(specs.flat_map(|it| it.mounts()).map(|(name, _)| name));
-        let is_named = |name: &&String| {
-            mounted.contains(*name)
-                || owner(name).as_ref().is_some_and(is_within)
-                || name.strip_prefix(id).is_some_and(|rest| rest.starts_with('/'))
+        let is_used =
+            |name: &&&String| mounted.contains(**name) || owner(name).as_ref().is_some_and(is_within);
+        let is_in_role = |name: &&&String| name.strip_prefix(id).is_some_and(|rest| rest.starts_with('/'));
+        // The volumes of a role with a workload's name are not that workload's. A team's role contains its workloads.
+        let is_workload = !is_role && id.contains('/') && all.iter().any(|name| is_used(&name));
+        let is_named = |name: &&&String| {
+            if is_workload { is_used(name) } else { is_in_role(name) || (!is_role && is_used(name)) }
         };
-        all.into_iter().filter(is_named).cloned().collect()
+        all.iter().filter(is_named).map(|name| (*name).clone()).collect()
     };
     match names.is_empty() {
         true => Err(Fault::new(
