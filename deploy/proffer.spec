@@ -18,6 +18,7 @@ AutoReqProv: no
 Requires: glibc >= %{proffer_glibc}, ca-certificates
 Requires(post,preun): systemd
 Recommends: haproxy >= 2.4
+Recommends: restic >= 0.18
 
 %description
 Masters pool the resources of many nodes and offer them to frameworks, which

@@ -367,8 +367,9 @@ async fn each_method_is_open_to_those_whom_the_table_names() {
             };
             // No account but that of the services daemon reads a key back.
             let allowed = allowed && (rpc != Rpc::GetCertificates || *name == "root");
-            // Nor does any other act for an author, unless it administers the cluster.
-            let allowed = allowed && (rpc != Rpc::Delegate || ["root", "admin:/"].contains(name));
+            // Nor does any other act for an author or reach the backups, unless it administers the cluster.
+            let is_for_daemon = matches!(rpc, Rpc::Delegate | Rpc::GetBackupKeys | Rpc::RunBackupJob);
+            let allowed = allowed && (!is_for_daemon || ["root", "admin:/"].contains(name));
             if let_in != allowed {
                 wrong.entry(name).or_default().push(format!("{rpc:?}: {told}"));
             }

@@ -12,6 +12,8 @@
 )]
 mod net;
 
+#[path = "machines/backups/mod.rs"]
+mod backups;
 #[path = "machines/boots.rs"]
 mod boots;
 #[path = "machines/certificates.rs"]

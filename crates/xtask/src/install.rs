@@ -1,4 +1,4 @@
-//! Installation of the Debian packages that tests and benchmarks need.
+//! Installation of the Debian and conda-forge packages that tests and benchmarks need.
 //!
 //! No service is started: servers are only unpacked under the target directory, and other packages are installed with the
 //! service manager switched off.
@@ -21,6 +21,8 @@ pub(crate) type Needed = (&'static str, &'static str, &'static str);
 
 /// Installing these would enable a service that listens on the network after the next boot.
 const SERVERS: [&str; 3] = ["prometheus", "prometheus-alertmanager", "docker-registry"];
+/// Marks the packages that Debian 12 lacks, or has in too old a version. They are installed under the target directory.
+const CONDA: &str = "conda-forge::";
 /// `systemctl` ignores start requests with the first, and `invoke-rc.d` starts nothing in single-user mode.
 const NO_SERVICES: [(&str, &str); 2] = [("SYSTEMD_OFFLINE", "1"), ("RUNLEVEL", "1")];
 const LIMIT: Duration = Duration::from_secs(600);
@@ -43,9 +45,13 @@ pub(crate) fn allowed() -> bool {
 /// If something is still missing: what, its purpose, and the command that installs it.
 pub(crate) fn need(needed: &[Needed]) -> Result<()> {
     let missing = || needed.iter().filter(|(program, _, _)| !exists(program)).collect::<Vec<_>>();
+    let by_source = || packages(&missing()).into_iter().partition::<Vec<_>, _>(|it| it.starts_with(CONDA));
+    if allowed() && exists("micromamba") {
+        by_source().0.into_iter().try_for_each(conda)?;
+    }
     if allowed() && geteuid().is_root() && exists("apt-get") {
         let (servers, others): (Vec<&str>, Vec<&str>) =
-            packages(&missing()).into_iter().partition(|package| SERVERS.contains(package));
+            by_source().1.into_iter().partition(|package| SERVERS.contains(package));
         if !others.is_empty() {
             println!("installing Debian packages (--no-install prevents this): {}", others.join(" "));
             apt(&[&["install", "-y", "--no-install-recommends"][..], &others].concat(), workspace::root())?;
@@ -55,15 +61,18 @@ pub(crate) fn need(needed: &[Needed]) -> Result<()> {
     let left = missing();
     let list: Vec<String> =
         left.iter().map(|(program, _, purpose)| format!("{program} ({purpose})")).collect();
-    let install = packages(&left).join(" ");
-    ensure!(left.is_empty(), "missing: {}. On Debian: apt-get install {install}", list.join(", "));
+    let (conda, debian) = by_source();
+    let commands = [("On Debian: apt-get install", debian), ("With conda: micromamba install", conda)];
+    let commands =
+        commands.iter().filter(|(_, it)| !it.is_empty()).map(|(how, it)| format!("{how} {}", it.join(" ")));
+    ensure!(left.is_empty(), "missing: {}. {}", list.join(", "), Vec::from_iter(commands).join(". "));
     Ok(())
 }
 
 /// `PATH`, followed by the directories of administrators' tools and of the unpacked servers.
 pub(crate) fn path() -> OsString {
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let more = ["/usr/sbin".into(), "/sbin".into(), unpacked().join("usr/bin")];
+    let more = ["/usr/sbin".into(), "/sbin".into(), unpacked().join("usr/bin"), conda_dir().join("bin")];
     std::env::join_paths(std::env::split_paths(&path).chain(more)).unwrap_or(path)
 }
 
@@ -77,6 +86,31 @@ fn packages(needed: &[&Needed]) -> Vec<&'static str> {
 
 fn unpacked() -> PathBuf {
     workspace::target().join("xtask/servers")
+}
+
+fn conda_dir() -> PathBuf {
+    workspace::target().join("xtask/conda")
+}
+
+/// A failure is only printed: the caller reports what is missing afterwards.
+fn conda(package: &str) -> Result<()> {
+    println!("installing {package} into {}", conda_dir().display());
+    let mut command = Command::new("micromamba");
+    command.arg(if conda_dir().join("conda-meta").exists() { "install" } else { "create" });
+    command
+        .args([
+            "--yes",
+            "--override-channels",
+            "--channel=conda-forge",
+            package.trim_start_matches(CONDA),
+            "--prefix",
+        ])
+        .arg(conda_dir());
+    let (ended, text) = process::text(command, LIMIT, Read::Both)?;
+    if !ended.ok() {
+        println!("micromamba: {}\n{text}", ended.how());
+    }
+    Ok(())
 }
 
 /// Extracts a package's files without running its scripts.

@@ -173,6 +173,16 @@ pub(crate) struct Site {
     _bin: tempfile::TempDir,
 }
 
+impl Site {
+    /// Installs the programs of `cargo xtask site --programs`, if it has that flag.
+    pub(crate) fn use_given_programs(&self) {
+        let Ok(dir) = std::env::var("PROFFER_SITE_PROGRAMS") else { return };
+        for program in PROGRAMS {
+            fs::copy(format!("{dir}/{program}"), self.machines[0].bin.join(program)).expect(program);
+        }
+    }
+}
+
 /// `None` where that is not possible, which is said aloud.
 pub(crate) fn site<const N: usize>(test: &str, names: [&'static str; N]) -> Option<Site> {
     let built = |name: &&str| Path::new(PROFFER).with_file_name(name).is_file();

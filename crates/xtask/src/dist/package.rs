@@ -38,7 +38,7 @@ impl Packer<'_> {
             "Package: proffer\nVersion: {}\nArchitecture: {}\nSection: admin\nPriority: optional\n\
              Maintainer: The proffer authors <root@localhost>\nInstalled-Size: {kib}\n\
              Depends: libc6 (>= {GLIBC}), ca-certificates, init-system-helpers, passwd, systemd\n\
-             Recommends: haproxy (>= 2.4)\n\
+             Recommends: haproxy (>= 2.4), restic (>= 0.18)\n\
              Description: two-level resource scheduler for Linux clusters\n \
              Masters pool the resources of many nodes and offer them to frameworks, which decide what to run. Agents run\n \
              the tasks in containers. Nothing is started before it has a file in /etc/proffer.\n",

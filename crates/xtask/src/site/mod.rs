@@ -12,6 +12,8 @@ use crate::test::prerequisites;
 use crate::{install, workspace};
 
 const TEST: &str = "reference::three_machines_recover_and_lose_no_row";
+/// Parts of the names of tests.
+const BACKUP_TESTS: [&str; 4] = ["destroyed", "databases_open", "kills", "cost_of"];
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -28,6 +30,10 @@ pub(crate) struct Args {
     /// Add a PostgreSQL pair, and inject faults on its machines instead. Needs `psql`.
     #[arg(long, conflicts_with = "churn")]
     database: bool,
+    /// Test the backups instead: destroy all machines and restore the site, back up databases under writes, kill daemons
+    /// during backups, and measure their cost. --only takes one of `destroyed`, `databases_open`, `kills` and `cost_of`.
+    #[arg(long, conflicts_with_all = ["churn", "database"])]
+    backups: bool,
     /// The seed of the schedule.
     #[arg(long, default_value_t = 1)]
     seed: u64,
@@ -51,8 +57,9 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
             dir.canonicalize().with_context(|| format!("open {}", dir.display()))?,
         );
     }
-    if args.database {
-        drop(crate::images::Registry::start(&["postgresql".into()], 0)?);
+    if args.database || args.backups {
+        let names = ["postgresql".into()].into_iter().chain(args.backups.then(|| "mariadb".into()));
+        drop(crate::images::Registry::start(&Vec::from_iter(names), 0)?);
         command.env("PROFFER_SITE_IMAGES", workspace::scratch("images/storage")?);
     } else {
         prerequisites::check(&["proffer-tests"]);
@@ -62,7 +69,15 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     prerequisites::check(&["proffer-cli"]);
     let built = workspace::build(&[&workspace::PACKAGES[..], &["--bins", "--test", "machines"]].concat())?;
     let tests = built.iter().find(|it| it.name == "machines").context("the test was not built")?;
-    command.arg(&tests.program).args([TEST, "--exact", "--nocapture"]).env("PATH", install::path());
+    command.arg(&tests.program).args(["--nocapture", "--test-threads=1"]).env("PATH", install::path());
+    match args.only.as_deref() {
+        _ if !args.backups => command.args([TEST, "--exact"]),
+        Some(only) => {
+            ensure!(BACKUP_TESTS.contains(&only), "--only takes one of {}", BACKUP_TESTS.join(", "));
+            command.arg(only)
+        }
+        None => command.args(BACKUP_TESTS),
+    };
     command
         .env("PROFFER_SITE_MINUTES", args.minutes.to_string())
         .envs(args.only.iter().map(|kind| ("PROFFER_SITE_ONLY", kind)))

@@ -14,7 +14,7 @@ const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["cli", "containerizer", "executor", "launcher", "disks", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
-const TOOLS: [(Needed, &[&str]); 35] = [
+const TOOLS: [(Needed, &[&str]); 37] = [
     (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
     (("sh", "dash", "as the command of tasks"), ALL),
     (("git", "git", "to list the repository's files"), &["xtask"]),
@@ -34,6 +34,8 @@ const TOOLS: [(Needed, &[&str]); 35] = [
     (("python3", "python3 python3-venv python3-pip", "for tasks and the example framework"), PYTHON),
     (("haproxy", "haproxy", "as the edge proxy"), &["cli", "services", "tests"]),
     (("pebble", "pebble", "as a certificate authority"), &["cli"]),
+    (("restic", "conda-forge::restic", "to take backups"), &["cli"]),
+    (("weed", "conda-forge::seaweedfs", "as an S3 server"), &["cli"]),
     (("buildah", "buildah", "to build the deployment guide's image"), &["cli"]),
     (("/usr/lib/cni/host-local", "containernetworking-plugins", "as CNI plugins"), CLUSTERS),
     (("musl-gcc", "musl-tools", "to resolve names as Alpine's programs do"), CLUSTERS),
@@ -47,7 +49,7 @@ const TOOLS: [(Needed, &[&str]); 35] = [
     (("psql", "postgresql-client", "to write to PostgreSQL as a service"), CLUSTERS),
     (("redis-check-rdb", "redis-tools", "as the database of two cluster tests"), &["cli", "tests"]),
     (("mmdebstrap", "mmdebstrap", "to build images of real software"), CLUSTERS),
-    (("umoci", "umoci", "to build images of real software"), CLUSTERS),
+    (("umoci", "umoci", "to build images of real software"), &["cli", "tests"]),
     (("skopeo", "skopeo", "to copy those images into a registry"), CLUSTERS),
     (("docker-registry", "docker-registry", "to serve those images"), CLUSTERS),
 ];

@@ -26,12 +26,12 @@ const FAULTS: [(&str, u64); 8] = [
 /// A longer pause ends the fault.
 const PATIENCE_MS: u64 = 90_000;
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     SystemTime::UNIX_EPOCH.elapsed().expect("after 1970").as_millis() as u64
 }
 
 /// Serves the test image from `storage`. A machine that loses its power right after a pull has to pull again.
-fn start_registry(operator: &Operator, host: &str, storage: &str) {
+pub(super) fn start_registry(operator: &Operator, host: &str, storage: &str) {
     let path = std::env::var("PATH").expect("a PATH");
     let storage = json!({"filesystem": {"rootdirectory": storage}});
     let settings = json!({"version": "0.1", "storage": storage, "http": {"addr": "127.0.0.1:5000"}});
@@ -40,7 +40,7 @@ fn start_registry(operator: &Operator, host: &str, storage: &str) {
     operator.until(host, "curl -sf 127.0.0.1:5000/v2/", |_| true);
 }
 
-fn install(operator: &Operator, storage: &str) {
+pub(super) fn install(operator: &Operator, storage: &str) {
     HOSTS.iter().for_each(|host| start_registry(operator, host, storage));
     operator.on(HOSTS[0], &format!("proffer package install postgresql --set servers=2 --set disk=1024 --set image={IMAGE} --timeout 1s || [ $? = 124 ]"));
     settle(operator);
@@ -57,20 +57,20 @@ fn install(operator: &Operator, storage: &str) {
     }
 }
 
-fn settle(operator: &Operator) -> Value {
+pub(super) fn settle(operator: &Operator) -> Value {
     workload::await_recovery(operator);
     operator.until(HOSTS[0], SHOW, |it| it["settled"] == true);
     serde_json::from_str(&operator.on(HOSTS[0], SHOW)).expect("JSON")
 }
 
 /// The rows that a machine's writer has committed, each with the time of its acknowledgement.
-fn ledger(operator: &Operator, host: &str) -> Vec<(u64, u64)> {
+pub(super) fn ledger(operator: &Operator, host: &str) -> Vec<(u64, u64)> {
     let text = operator.on(host, "cat /var/lib/proffer/*/volumes/*writer*/data/ledger");
     let parse = |(row, at): (&str, &str)| Some((row.parse().ok()?, at.parse().ok()?));
     text.lines().filter_map(|line| parse(line.split_once(' ')?)).collect()
 }
 
-fn await_writes(operator: &Operator, hosts: &[&str]) {
+pub(super) fn await_writes(operator: &Operator, hosts: &[&str]) {
     let start = now_ms();
     let waits = |host: &&str| ledger(operator, host).last().is_none_or(|(_, at)| *at < start + 3_000);
     while hosts.iter().any(waits) && now_ms() < start + PATIENCE_MS {

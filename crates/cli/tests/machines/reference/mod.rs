@@ -6,6 +6,7 @@ mod disks;
 pub(crate) mod faults;
 mod growth;
 mod guestbook;
+mod restore;
 mod verdict;
 mod visitors;
 mod workload;
@@ -20,7 +21,7 @@ use self::faults::{Kind, Round};
 use self::verdict::Verdict;
 use self::visitors::Visitors;
 use crate::operator::Operator;
-use crate::site::{PROGRAMS, site};
+use crate::site::site;
 
 const PAGE: &str = include_str!("../../../../../docs/site.md");
 const HOSTS: [&str; 3] = ["host-1", "host-2", "host-3"];
@@ -34,11 +35,7 @@ fn three_machines_recover_and_lose_no_row() {
     let Some(site) = site("three_machines_recover_and_lose_no_row", HOSTS) else {
         return assert!(length.is_none(), "this machine cannot run the site");
     };
-    if let Ok(dir) = var("PROFFER_SITE_PROGRAMS") {
-        for program in PROGRAMS {
-            std::fs::copy(format!("{dir}/{program}"), site.machines[0].bin.join(program)).expect(program);
-        }
-    }
+    site.use_given_programs();
     let _disks = length.map(|_| disks::Disks::attach(&site));
     let mut operator = Operator::new(&site, PAGE);
     operator.on(HOSTS[0], workload::NEW_CERTIFICATE);
