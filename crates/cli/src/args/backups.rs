@@ -31,7 +31,7 @@ pub(crate) enum BackupVerb {
     #[command(after_help = "Examples:
   proffer backup schedule '0 * * * *' --keep hourly=24,daily=14,monthly=12
   proffer backup schedule --verify '0 5 * * sun'")]
-    Schedule(ScheduleArgs),
+    Schedule(BackupScheduleArgs),
     /// Show the target, the last good backup of every volume, and the data that no backup has.
     Status,
     /// Take backups now.
@@ -59,7 +59,7 @@ pub(crate) enum BackupVerb {
   proffer backup restore db --at 2026-12-24T02:00:00Z    installs the database again, as db-restored
   proffer backup restore shop/uploads --as shop/old-uploads
   proffer backup restore --machine node2")]
-    Restore(RestoreArgs),
+    Restore(BackupRestoreArgs),
     /// Stop a running restore. Volumes that it was overwriting keep their data.
     Cancel {
         /// Its number, from `proffer backup status`.
@@ -100,7 +100,7 @@ pub(crate) enum BackupVerb {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ScheduleArgs {
+pub(crate) struct BackupScheduleArgs {
     /// When all volumes are backed up, as in a job's schedule. It starts as '0 3 * * *'.
     pub(crate) cron: Option<String>,
     /// How many are kept, by last, hourly, daily, weekly, monthly and yearly; and log-days for the logs of databases.
@@ -118,7 +118,7 @@ pub(crate) struct ScheduleArgs {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct RestoreArgs {
+pub(crate) struct BackupRestoreArgs {
     /// A volume, service, job, project or package.
     #[arg(required_unless_present = "machine")]
     pub(crate) id: Option<String>,

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::service::api;
 use super::{Cluster, confirm};
-use crate::args::backups::{BackupVerb, RestoreArgs, ScheduleArgs};
+use crate::args::backups::{BackupRestoreArgs, BackupScheduleArgs, BackupVerb};
 use crate::fail::{Code, Failure};
 use crate::node::with_progress;
 use crate::parse::EnvFile;
@@ -146,7 +146,7 @@ async fn set_target(cluster: &Cluster, target: &Target, out: &Out) -> Result<(),
     out.said(&set, &text)
 }
 
-async fn schedule(cluster: &Cluster, args: ScheduleArgs, out: &Out) -> Result<(), Failure> {
+async fn schedule(cluster: &Cluster, args: BackupScheduleArgs, out: &Out) -> Result<(), Failure> {
     let old = status(cluster).await?.schedule;
     let mut new = old.clone();
     new.cron = args.cron.unwrap_or(new.cron);
@@ -161,8 +161,8 @@ async fn schedule(cluster: &Cluster, args: ScheduleArgs, out: &Out) -> Result<()
     out.said(&new, &show::schedule(&new))
 }
 
-async fn restore(cluster: &Cluster, args: RestoreArgs, out: &Out) -> Result<(), Failure> {
-    let RestoreArgs { id, machine, at, new_name, overwrite, agent, dry_run } = args;
+async fn restore(cluster: &Cluster, args: BackupRestoreArgs, out: &Out) -> Result<(), Failure> {
+    let BackupRestoreArgs { id, machine, at, new_name, overwrite, agent, dry_run } = args;
     let body = RestoreRequest { id, machine, at_ms: at, new_name, agent, overwrite, dry_run };
     let restore: Restore =
         patiently(cluster, request("POST", "restores").with_json(json!(body).to_string())).await?;
