@@ -67,7 +67,7 @@ impl From<io::Error> for Error {
     }
 }
 
-/// Shared with whoever waits for a job.
+/// A job's progress and its cancellation flag, shared with its caller.
 #[derive(Debug, Default)]
 pub struct Progress {
     pub done_bytes: AtomicU64,

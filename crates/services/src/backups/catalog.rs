@@ -191,7 +191,7 @@ impl State {
         let Some(team) = self.site.repositories.get(name).map(|it| it.team.clone()) else { return };
         let (present, site) = (BTreeSet::from_iter(snapshots.iter().map(|it| &it.id)), self.site.clone());
         for (_, record) in records(snapshots) {
-            // Whoever has one team's password must not put a backup into another team's list.
+            // A holder of one team's password must not be able to add a backup to another team's catalog.
             let is_own = team_of(&record.name) == team && (record.kind == Kind::State) == team.is_empty();
             let is_late = record.claim < site.claim && record.started_ms > site.claimed_ms;
             if is_own && !is_late && present.contains(&record.snapshot) {

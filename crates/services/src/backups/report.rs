@@ -198,7 +198,7 @@ impl Report {
         }
     }
 
-    /// All of it, whoever asks.
+    /// The unfiltered status. The API applies the caller's permissions.
     pub(crate) fn status(&self) -> Status {
         let site = &self.state.site;
         let state = self.state.items.get(CLUSTER).and_then(|it| it.good().next());
