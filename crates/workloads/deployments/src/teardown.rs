@@ -27,8 +27,8 @@ impl Desired {
         self.facts.get(id)?.suspended
     }
 
-    /// The suspended services, divided into deployments so that one that fails to start locks no other project. A team
-    /// gets a single deployment if its groups depend on each other, or would use up its limit.
+    /// The suspended services, divided into deployments so that one that fails to start locks few others. Each has its own, except
+    /// that dependencies join a group's services or a team's groups, as does the team's limit on deployments.
     pub fn resume_batches(&self) -> Vec<Vec<PathId>> {
         let mut teams: BTreeMap<_, BTreeMap<_, Vec<PathId>>> = BTreeMap::new();
         for (id, service) in
@@ -43,7 +43,17 @@ impl Desired {
             if groups.len() > DEPLOYMENTS_MAX / 2 || groups.values().flatten().any(crosses) {
                 merged.push(groups.into_values().flatten().collect());
             } else {
-                batches.extend(groups.into_values());
+                let mut room = DEPLOYMENTS_MAX / 2 - groups.len();
+                for group in groups.into_values() {
+                    let is_independent = group.iter().all(|id| self.tree.dependencies_of(id).is_empty());
+                    match room.checked_sub(group.len() - 1).filter(|_| is_independent) {
+                        Some(left) => {
+                            room = left;
+                            batches.extend(group.into_iter().map(|id| vec![id]));
+                        }
+                        None => batches.push(group),
+                    }
+                }
             }
         }
         // A deployment waits only for dependencies whose own deployment has begun.

@@ -42,6 +42,21 @@ fn teams_and_projects_resume_separately() {
 }
 
 #[test]
+fn a_service_that_cannot_resume_locks_only_its_dependants_group() {
+    let mut cluster = Cluster::new(2, 20);
+    cluster.put([
+        app("/db", "db", 1, json!({})),
+        app("/files", "files", 1, json!({})),
+        app("/shop/db", "db", 1, json!({})),
+        app("/shop/web", "web", 1, json!({"dependencies": ["/shop/db"]})),
+    ]);
+    assert_eq!(
+        cluster.desired.suspend_all().resume_batches(),
+        [vec![path("/db")], vec![path("/files")], vec![path("/shop/db"), path("/shop/web")]]
+    );
+}
+
+#[test]
 fn dependencies_start_first_and_stop_last() {
     let mut cluster = Cluster::new(2, 20);
     let id = cluster
