@@ -1,5 +1,7 @@
 //! What backups need to know of an installation's volumes, and how it continues from restored ones.
 
+use std::collections::BTreeMap;
+
 use proffer_cluster::Scalars;
 
 use crate::plan::copies::Replication;
@@ -31,6 +33,10 @@ pub struct PodVolume {
     /// The hook `backup`, with the directory of its archive.
     pub backup: Option<(BackupHook, String)>,
     pub log: Option<BackupHook>,
+    /// The pod type whose backups precede its own.
+    pub after: Option<String>,
+    /// How many pods of its type have volumes, including itself.
+    pub peers: usize,
     /// The CPUs and memory that the pod reserves.
     pub needs: Scalars,
 }
@@ -40,6 +46,8 @@ impl Survey<'_> {
     pub fn pod_volumes(&self) -> Vec<PodVolume> {
         let installation = self.installation;
         let pods = installation.pods.iter().filter(|(_, pod)| pod.has_volume);
+        let mut counts = BTreeMap::<_, usize>::new();
+        pods.clone().for_each(|(id, _)| *counts.entry(&id.kind).or_default() += 1);
         let describe = |(id, pod): (&PodId, &super::installation::Pod)| {
             let release = if pod.goal == Goal::Gone {
                 installation.release()
@@ -67,6 +75,8 @@ impl Survey<'_> {
                 is_ready: backup.is_some() || definition.backup_dir.is_none() || !pod.runs(),
                 backup,
                 log: hook(HookKind::BackupLog),
+                after: definition.backup_after.clone(),
+                peers: counts[&id.kind],
                 needs: [shape.cpus_milli, shape.mem_bytes, 0, shape.gpus_milli],
             })
         };

@@ -23,6 +23,9 @@ pub(crate) struct Plan {
     /// The values of new options in installations that did not have them.
     #[serde(default)]
     pub upgrade_defaults: BTreeMap<String, serde_json::Value>,
+    /// Options whose default applies only to new installations.
+    #[serde(default)]
+    pub keep_options: Vec<String>,
     #[serde(default)]
     pub install_defaults: Vec<InstallDefaults>,
     #[serde(default)]
@@ -95,6 +98,8 @@ pub(crate) struct PodType {
     backup_log: Option<Command>,
     /// The directory in the volume that the archive of `backup` is unpacked into.
     pub backup_dir: Option<String>,
+    /// The pod type whose backups precede those of this one.
+    pub backup_after: Option<String>,
     /// The command of `health`.
     #[serde(skip)]
     probe: Option<Command>,
@@ -298,6 +303,20 @@ impl Plan {
                 .as_ref()
                 .map(|it| Command { command: it.command.clone(), timeout: Some(PROBE_SECONDS) });
             check_word(kind).and_then(|()| pod.check(package)).map_err(|why| format!("pod.{kind}: {why}"))?;
+        }
+        for (kind, pod) in &plan.pod {
+            let earlier = std::iter::successors(pod.backup_after.as_ref(), |it| {
+                plan.pod.get(*it)?.backup_after.as_ref()
+            });
+            let mut earlier = earlier.take(TYPES_MAX);
+            if earlier.any(|it| it == kind || plan.pod.get(it).is_none_or(|it| it.volume.is_none())) {
+                return Err(format!(
+                    "pod.{kind}: `backup_after` must name a pod type with a `volume`, without a cycle"
+                ));
+            }
+        }
+        if let Some(name) = plan.keep_options.iter().find(|it| package.schema()["properties"][it].is_null()) {
+            return Err(format!("keep_options: config.json has no top-level option `{name}`"));
         }
         let vips = Vec::from_iter(plan.endpoints.values().flat_map(|it| it.leader_vip.iter().chain(&it.vip)));
         if vips.len() > VIPS_MAX {

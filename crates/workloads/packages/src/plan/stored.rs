@@ -27,9 +27,16 @@ impl<'de> Deserialize<'de> for Installation {
 impl Installation {
     /// Names a feature in use that earlier releases must not find in a record, and the cluster version that rules them out.
     pub fn newest_feature(&self) -> Option<(&'static str, u32)> {
+        if self.releases.values().any(|release| !release.plan.keep_options.is_empty()) {
+            return Some(("plans with `keep_options`", proffer_types::level::V0_6));
+        }
         let mut types = self.releases.values().flat_map(|release| release.plan.pod.values());
-        match types.any(|it| !it.follower_env.is_empty() || it.backup_dir.is_some()) {
-            true => Some(("plans with `follower_env` or `backup`", proffer_types::level::V0_6)),
+        match types
+            .any(|it| !it.follower_env.is_empty() || it.backup_dir.is_some() || it.backup_after.is_some())
+        {
+            true => {
+                Some(("plans with `follower_env`, `backup` or `backup_after`", proffer_types::level::V0_6))
+            }
             false => Some((self.unknown_to_0_4()?, proffer_types::level::V0_5)),
         }
     }

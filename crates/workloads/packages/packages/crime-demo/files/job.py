@@ -6,12 +6,15 @@ repetition overwrites its own results.
 
 import json
 import re
+import shutil
 from pathlib import Path
 
 import systems
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql import functions as f
 from stores import store
+
+RESTORED = Path("/data/.proffer-restored")
 
 
 def write(batch: DataFrame, number: int) -> None:
@@ -30,6 +33,12 @@ def write(batch: DataFrame, number: int) -> None:
 
 store.create()
 systems.select(f'CREATE DATABASE "{systems.NAME}" WITH SHARD DURATION 52w')
+# A restored checkpoint would repeat the later batches with other offsets, so all results are computed again.
+if RESTORED.exists():
+    shutil.rmtree("/data/checkpoint", ignore_errors=True)
+    systems.select("DROP MEASUREMENT crimes")
+    store.clear()
+    RESTORED.unlink()
 spark = SparkSession.builder.appName("crime-demo").config("spark.sql.shuffle.partitions", 1).getOrCreate()
 source = {
     "kafka.bootstrap.servers": systems.KAFKA,

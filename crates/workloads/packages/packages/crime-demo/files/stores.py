@@ -63,6 +63,9 @@ class Redis:
     def create(self) -> None:
         self.count()
 
+    def clear(self) -> None:
+        self.call("DEL", NAME + ":rows", NAME + ":cells")
+
     def write(self, batch: int, rows: Rows, cells: str) -> None:
         self.call("HSET", NAME + ":rows", *(word for row in rows for word in row))
         self.call("HSET", NAME + ":cells", str(batch), cells)
@@ -139,6 +142,11 @@ class Cassandra:
             self.query(stream, f"CREATE TABLE IF NOT EXISTS {NAME}.reports ({columns})")
             self.query(stream, f"CREATE TABLE IF NOT EXISTS {NAME}.cells (batch_id int PRIMARY KEY, cells text)")
 
+    def clear(self) -> None:
+        with self.session() as stream:
+            for table in ("reports", "cells"):
+                self.query(stream, f"TRUNCATE {NAME}.{table}")
+
     def write(self, batch: int, rows: Rows, cells: str) -> None:
         key = struct.pack(">i", batch)
         with self.session() as stream:
@@ -163,8 +171,8 @@ class HDFS:
 
     def __init__(self, addresses: list[str]) -> None:
         self.addresses = addresses
-        # A repeated batch has the same content, and the page polls.
-        self.known_cells: dict[str, bytes] = {}
+        # By path and modification time, because the page polls.
+        self.known_cells: dict[tuple[str, int], bytes] = {}
 
     def call(self, method: str, path: str, op: str, body: bytes = b"", **query: str) -> bytes:
         """Tries each NameNode, because the standby refuses."""
@@ -188,23 +196,27 @@ class HDFS:
         self.call("PUT", "partial", "CREATE", text.encode(), overwrite="true", noredirect="true")
         self.call("PUT", "partial", "RENAME", destination=f"/{NAME}/{path}", renameoptions="OVERWRITE")
 
-    def paths(self, directory: str) -> list[str]:
+    def files(self, directory: str) -> list[tuple[str, int]]:
         files = json.loads(self.call("GET", directory, "LISTSTATUS"))["FileStatuses"]["FileStatus"]
-        return [f"{directory}/{file['pathSuffix']}" for file in files]
+        return [(f"{directory}/{file['pathSuffix']}", file["modificationTime"]) for file in files]
 
     def create(self) -> None:
         for directory in ("reports", "cells"):
             self.call("PUT", directory, "MKDIRS")
+
+    def clear(self) -> None:
+        self.call("DELETE", "", "DELETE", recursive="true")
+        self.create()
 
     def write(self, batch: int, rows: Rows, cells: str) -> None:
         self.put(f"reports/{batch:08}.jsonl", "".join(report + "\n" for _, report in rows))
         self.put(f"cells/{batch:08}.json", cells)
 
     def count(self) -> int:
-        return sum(self.call("GET", path, "OPEN").count(b"\n") for path in self.paths("reports"))
+        return sum(self.call("GET", path, "OPEN").count(b"\n") for path, _ in self.files("reports"))
 
     def cells(self) -> list[bytes]:
-        self.known_cells = {path: self.known_cells.get(path) or self.call("GET", path, "OPEN") for path in self.paths("cells")}
+        self.known_cells = {file: self.known_cells.get(file) or self.call("GET", file[0], "OPEN") for file in self.files("cells")}
         return list(self.known_cells.values())
 
 

@@ -79,8 +79,28 @@ is_redundant() {
     [ "$(field underReplicatedBlocks "$counts")" -gt 0 ] && [ "$(field decommissionOnlyReplicas "$counts")" = 0 ]
 }
 
+# Restored DataNodes have blocks that were written after the journals' backup, and lack those that were deleted. Either keeps a
+# NameNode in safe mode for good.
+end_safe_mode_after_restore() {
+    local name
+    [ -e /data/.proffer-restored ] || return 0
+    for name in $names; do
+        until [ "$(value "$name" FSNamesystemState FSState)" = Operational ]; do
+            if find_active $names && [ "$(live "$name" | wc -l)" -ge "$(wc -w <<< "$members")" ]; then
+                # Block reports follow the registrations.
+                sleep 5
+                admin "$name" -safemode forceExit > /dev/null
+            else
+                pause "waiting for both NameNodes and all DataNodes after a restore"
+            fi
+        done
+    done
+    rm /data/.proffer-restored
+}
+
 case $1 in
     catch-up)
+        end_safe_mode_after_restore
         # The NameNode updates its counts every 3 s, so one good poll is not enough.
         good=0 polls=3
         while :; do
