@@ -10,7 +10,7 @@ use std::net::ToSocketAddrs;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -38,6 +38,9 @@ const REMOTE_FILE_SYSTEMS: [i128; 7] =
 const DATA: &str = "data";
 /// The only file of a snapshot that a package's hook has written.
 const ARCHIVE: &str = "data.tar";
+
+/// Whether a recent enough restic was found. Until then every job checks, so that installing it needs no restart.
+static HAS_RESTIC: AtomicBool = AtomicBool::new(false);
 
 /// What jobs need of the agent.
 pub(crate) struct Node {
@@ -84,8 +87,14 @@ pub(crate) fn start(
             job.run(request.job.ok_or_else(|| failed("the agent is too old for this job"))?, input)
         });
         let outcome = outcome.unwrap_or_else(|error| pb::Outcome {
-            damaged: matches!(error, Error::Damaged(_)),
+            damaged: matches!(error, Error::Damaged(_) | Error::LogDamaged(_)),
+            log_damaged: matches!(error, Error::LogDamaged(_)),
             error: error.to_string(),
+            missing_repository: if let Error::NoRepository { name, .. } = error {
+                name
+            } else {
+                String::new()
+            },
             ..Default::default()
         });
         _ = results.blocking_send(pb::RunBackupJobResponse { outcome: Some(outcome), ..Default::default() });
@@ -109,8 +118,9 @@ impl Job {
         if matches!(order, Order::Open(_) | Order::List(_) | Order::Claim(_)) {
             self.repository.patience = PATIENCE_SHORT;
         }
-        if !matches!(order, Order::SaveLog(_)) {
+        if !HAS_RESTIC.load(Ordering::Relaxed) {
             proffer_restic::version()?;
+            HAS_RESTIC.store(true, Ordering::Relaxed);
         }
         match order {
             Order::Open(open) => return self.open(&open),
@@ -120,6 +130,7 @@ impl Job {
                 self.repository.forget(&snapshots)?;
                 prune.then(|| self.repository.prune()).transpose()?;
             }
+            Order::Unlock(pb::Unlock {}) => self.repository.remove_all_locks()?,
             Order::Claim(pb::Claim { number }) => {
                 let tags = [format!("claim={number}")];
                 self.repository.back_up_text(CLAIMS_HOST, &tags, "claim", &number.to_string())?;
@@ -137,7 +148,7 @@ impl Job {
         let password = Some(&open.new_password).filter(|it| !it.is_empty()).unwrap_or(&old.password);
         let new = Repository { password: password.clone(), ..old.clone() };
         let repository_id = match new.id() {
-            Err(Error::NoRepository(_)) if open.create => new.create().and_then(|()| new.id()),
+            Err(Error::NoRepository { .. }) if open.create => new.create().and_then(|()| new.id()),
             Err(Error::WrongKey(_)) if *password != old.password => {
                 old.add_password(password).and_then(|()| new.id())
             }

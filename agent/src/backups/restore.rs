@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering;
 use proffer_disks::mirror::remove;
 use proffer_disks::space::require_room;
 use proffer_disks::volumes::Transfer;
-use proffer_restic::{Error, Kind, LOG_DAMAGE, Progress, Record, Repository};
+use proffer_restic::{Error, Kind, Progress, Record, Repository};
 use proffer_types::volume::check_component;
 use proffer_wire::backups::v1 as pb;
 
@@ -21,6 +21,8 @@ use super::{ARCHIVE, DATA, Job, failed, parse_record, repository};
 /// In a restored volume: the log that its package has to replay, and the file that says how far.
 const LOG_DIR: &str = ".proffer-log";
 const UNTIL: &str = "until";
+/// Tells a package's pod that its data is from the past, and may not match that of its peers.
+const RESTORED: &str = ".proffer-restored";
 
 /// Counts what is read as progress.
 struct Counted(Box<dyn Read + Send>, Arc<Progress>);
@@ -76,6 +78,11 @@ impl Job {
         if !record.snapshot.is_empty() {
             self.fill(&staged.path(), &record, &order)?;
         }
+        if record.volume.pod.is_some() {
+            // The backup may have a link with this name.
+            let marker = staged.path().join(DATA).join(RESTORED);
+            remove(&marker).and_then(|()| File::create_new(marker))?;
+        }
         self.check_cancelled()?;
         if order.overwrite { staged.replace() } else { staged.commit() }.map_err(failed)?;
         tracing::info!(volume = %lease.volume.name, snapshot = record.snapshot, "restored a volume");
@@ -108,7 +115,7 @@ impl Job {
         }
         progress.total_bytes.store(total, Ordering::Relaxed);
         self.add_log(&data, order).map_err(|error| match error {
-            Error::Damaged(why) => Error::Damaged(format!("{LOG_DAMAGE}, {why}")),
+            Error::Damaged(why) => Error::LogDamaged(why),
             other => other,
         })
     }

@@ -224,6 +224,11 @@ impl Repository {
         })
     }
 
+    /// Also removes the locks of other machines, whose restic must have ended.
+    pub fn remove_all_locks(&self) -> Result<(), Error> {
+        self.plain(&["unlock", "--remove-all"])
+    }
+
     /// Deletes the data that no snapshot needs. Nothing else can write to the repository meanwhile.
     pub fn prune(&self) -> Result<(), Error> {
         self.plain(&["prune"])

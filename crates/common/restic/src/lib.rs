@@ -6,6 +6,6 @@ mod record;
 mod target;
 
 pub use commands::{Input, Snapshot, Summary};
-pub use program::{Error, INSTALL, NO_REPOSITORY, Progress, Repository, version};
-pub use record::{CLAIMS_HOST, Kind, LOG_DAMAGE, RECORDS_HOST, Record, STATE_FILE, VolumeFacts, tag};
+pub use program::{Error, INSTALL, Progress, Repository, version};
+pub use record::{CLAIMS_HOST, Kind, RECORDS_HOST, Record, STATE_FILE, VolumeFacts, tag};
 pub use target::{CLUSTER, Target, repository_name};

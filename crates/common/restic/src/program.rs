@@ -17,8 +17,6 @@ use crate::{CLUSTER, Target};
 /// How to get the program.
 pub const INSTALL: &str = "install restic 0.18 or later: Debian 13 and conda-forge have it, or copy the program from its \
                            makers' release into /usr/local/bin";
-/// Precedes the URL of a repository that does not exist.
-pub const NO_REPOSITORY: &str = "there is no repository at";
 const VERSION_MIN: (u32, u32) = (0, 18);
 const POLL: Duration = Duration::from_millis(10);
 /// After SIGINT, restic needs a moment to remove its lock.
@@ -43,18 +41,21 @@ const DAMAGE: [&str; 8] = [
 pub enum Error {
     #[error("{0}; {INSTALL}")]
     Program(String),
-    #[error("{NO_REPOSITORY} {0}")]
-    NoRepository(String),
+    #[error("there is no repository at {target}/{name}")]
+    NoRepository { target: String, name: String },
     #[error(
         "the recovery key does not open {0}: it belongs to another cluster, or to another key of this one"
     )]
     WrongKey(String),
     #[error(
-        "another restic process has locked {0}. The lock of one that was killed expires after 30 minutes"
+        "another restic process has locked {0}. The lock of a dead machine ends with `proffer agent gone HOST`, or after 30 minutes"
     )]
     Locked(String),
     #[error("the backup is damaged: {0}")]
     Damaged(String),
+    /// The database's base backup is intact.
+    #[error("the backup is damaged: in its archived log, {0}")]
+    LogDamaged(String),
     #[error("it was cancelled")]
     Cancelled,
     #[error("{0}")]
@@ -166,6 +167,10 @@ impl Repository {
         format!("{}/{}", self.target.shown(), self.name)
     }
 
+    fn missing(&self) -> Error {
+        Error::NoRepository { target: self.target.shown(), name: self.name.clone() }
+    }
+
     /// Returns what `read` makes of standard output, and a warning if restic has skipped something.
     pub(crate) fn run<T: Send>(
         &self,
@@ -238,14 +243,14 @@ impl Repository {
         // restic retries this as if it could pass, and creates the bucket with a repository.
         let diagnostics = lock();
         if diagnostics.retries.as_ref().is_some_and(|it| it.2.contains("bucket does not exist")) {
-            return Err(Error::NoRepository(self.shown()));
+            return Err(self.missing());
         }
         let status = status?;
         let cause = diagnostics.cause(status);
         match status.code() {
             Some(0) => Ok((output?, diagnostics.first.clone())),
             Some(3) if call.args.first() == Some(&"backup") => Ok((output?, Some(cause))),
-            Some(10) => Err(Error::NoRepository(self.shown())),
+            Some(10) => Err(self.missing()),
             Some(11) => Err(Error::Locked(self.shown())),
             Some(12) => Err(Error::WrongKey(self.shown())),
             Some(_) if is_damage(&cause) => Err(Error::Damaged(cause)),

@@ -13,8 +13,6 @@ use serde::{Deserialize, Serialize};
 pub const RECORDS_HOST: &str = "records";
 /// The host name of the snapshots by which a restored site takes over the target.
 pub const CLAIMS_HOST: &str = "claims";
-/// In the cause of a damage that leaves a database's base backup intact.
-pub const LOG_DAMAGE: &str = "in its archived log";
 /// The only file in a backup of the cluster's state.
 pub const STATE_FILE: &str = "proffer.backup";
 
@@ -42,6 +40,16 @@ pub struct VolumeFacts {
     /// The pod of a package that used it, as in `server-0`.
     pub pod: Option<String>,
     pub leads: bool,
+    /// How many pods of that type had volumes.
+    pub peers: usize,
+    /// The pod type whose data must not be newer than this.
+    pub after: Option<String>,
+}
+
+impl VolumeFacts {
+    pub fn pod_type(&self) -> Option<&str> {
+        Some(self.pod.as_ref()?.rsplit_once('-')?.0)
+    }
 }
 
 /// Times are milliseconds since 1970, by the clock of `proffer-services`.

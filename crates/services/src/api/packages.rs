@@ -74,6 +74,13 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         Ok::<_, Fault>(shown)
     };
     let (force, delete_data) = (call.flag("force", false)?, call.flag("delete_data", false)?);
+    if let ("DELETE", [name]) | ("POST", [name, "pods", _, _, "stop"]) = (call.method(), path)
+        && !call.flag("dry_run", false)?
+    {
+        let role = &find(&call.access, &snapshot, name)?.role;
+        call.access.require(role)?;
+        Box::pin(super::backups::archive_logs(call, role)).await?;
+    }
     match (call.method(), path) {
         ("GET", []) => ok(&json!({"packages": summaries(call, call.flag("all", false)?)})),
         ("GET", [name]) => {

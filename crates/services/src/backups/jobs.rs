@@ -21,7 +21,7 @@ use tracing::{debug, info, warn};
 
 use super::catalog::{DAY_MS, batch_tags, last_claim};
 use super::plan::{LOG_PERIOD_MS, Work};
-use super::state::{Cause, Failure, Repository, State};
+use super::state::{Cause, Failure, Repository, State, team_of};
 use super::world::{Source, World, source_name};
 use super::{Backups, Running};
 use crate::{Services, now_ms, store};
@@ -75,7 +75,7 @@ fn hook(BackupHook { task, argv, timeout_ms }: &BackupHook) -> pb::Hook {
 
 pub(crate) fn facts(row: &Volume) -> VolumeFacts {
     let Volume { size_bytes, shared, disk, labels, hostname: host, .. } = row.clone();
-    VolumeFacts { uid: row.uid, size_bytes, shared, disk, labels, host, pod: None, leads: false }
+    VolumeFacts { uid: row.uid, size_bytes, shared, disk, labels, host, ..VolumeFacts::default() }
 }
 
 /// A volume, and those that share a task with it, directly or through others.
@@ -168,7 +168,12 @@ impl Backups {
         };
         match &results.outcome {
             pb::Outcome { error, .. } if error.is_empty() => Ok(()),
-            pb::Outcome { error, damaged, .. } => Err(Cause { is_damage: *damaged, ..Cause::new(error) }),
+            outcome => Err(Cause {
+                is_damage: outcome.damaged,
+                is_log_damage: outcome.log_damaged,
+                missing_repository: Some(outcome.missing_repository.clone()).filter(|it| !it.is_empty()),
+                ..Cause::new(&outcome.error)
+            }),
         }
     }
 
@@ -223,6 +228,7 @@ pub(super) async fn perform(services: &Services, running: Arc<Running>) -> Arc<R
         Work::Tidy { name, deletes } => {
             worker.maintained(name, Box::pin(worker.tidy(name, *deletes)).await).await
         }
+        Work::Unlock(name) => Box::pin(worker.unlock(name)).await,
         Work::Save(name) => Box::pin(worker.save(name)).await,
         Work::Log(name) => Box::pin(worker.log(name)).await,
         Work::Verify(name) => Box::pin(worker.verify(name)).await,
@@ -301,9 +307,7 @@ impl Worker<'_> {
 
     /// Forgets a team's repository that has disappeared from a target that works. The next backup creates it again.
     async fn note_missing(&self, cause: &Cause) -> Result<(), Cause> {
-        let is_missing = |name: &&String| {
-            cause.text.contains(proffer_restic::NO_REPOSITORY) && cause.text.ends_with(&format!("/{name}"))
-        };
+        let is_missing = |name: &&String| cause.missing_repository.as_ref() == Some(name);
         let task = &self.running.task;
         let found = task
             .repositories
@@ -358,6 +362,40 @@ impl Worker<'_> {
         .await
     }
 
+    /// Records which agent may have the exclusive lock, in case that agent never returns.
+    async fn forget(&self, name: &str, job: pb::Forget) -> Result<(), Cause> {
+        let agent = self.running.task.agent.0;
+        self.edit(|state, _| _ = state.site.repositories.get_mut(name).map(|it| it.lockers.insert(agent)))
+            .await?;
+        let result = self.run(name, Job::Forget(job)).await.map(drop);
+        self.edit(|state, _| match (state.site.repositories.get_mut(name), &result) {
+            (Some(it), Ok(())) => it.lockers.clear(),
+            (Some(it), Err(cause)) if !cause.is_transient => _ = it.lockers.remove(&agent),
+            _ => {}
+        })
+        .await?;
+        result
+    }
+
+    async fn unlock(&self, name: &str) -> Result<(), Cause> {
+        let result = self.run(name, Job::Unlock(pb::Unlock {})).await.map(drop);
+        self.edit(|state, _| {
+            // After a failure the lock expires by itself.
+            let is_over = !result.as_ref().is_err_and(|it| it.is_transient);
+            if let Some(repository) = state.site.repositories.get_mut(name).filter(|_| is_over) {
+                repository.lockers.clear();
+                Failure::hurry(&mut repository.failure);
+            }
+            state.each_item(|source, item| {
+                if team_of(source) == self.running.task.team {
+                    Failure::hurry(&mut item.failure);
+                }
+            });
+        })
+        .await?;
+        result
+    }
+
     async fn tidy(&self, name: &str, deletes: bool) -> Result<(), Cause> {
         let Results { outcome, mut snapshots, .. } = self.run(name, Job::List(pb::List::default())).await?;
         let (is_whole, mut expired) = (outcome.incomplete.is_empty(), Vec::new());
@@ -389,18 +427,18 @@ impl Worker<'_> {
             || repository.is_log
             || repository.pruned_ms + DAY_MS <= self.started_ms;
         for some in expired.chunks(FORGOTTEN_AT_ONCE) {
-            self.run(name, Job::Forget(pb::Forget { snapshots: some.into(), prune: false })).await?;
+            self.forget(name, pb::Forget { snapshots: some.into(), prune: false }).await?;
         }
         let expired = BTreeSet::from_iter(expired);
         snapshots.retain(|it| !expired.contains(&it.id));
         self.edit(|state, _| state.merge(name, &snapshots, true)).await?;
         if prune {
-            match self.run(name, Job::Forget(pb::Forget { snapshots: Vec::new(), prune })).await {
+            match self.forget(name, pb::Forget { snapshots: Vec::new(), prune }).await {
                 // Its space is freed once the damaged backups have expired.
                 Err(cause) if cause.is_damage && !repository.team.is_empty() => {
                     self.edit(|state, now| state.abandon(name, now)).await?
                 }
-                other => drop(other?),
+                other => other?,
             }
         }
         self.edit(|state, _| {
@@ -451,6 +489,8 @@ impl Worker<'_> {
                     uid: continued.map_or(row.uid, |it| it.record.volume.uid),
                     pod: pod.map(|it| it.pod.to_string()),
                     leads: pod.is_some_and(|it| it.leads),
+                    peers: pod.map_or(0, |it| it.peers),
+                    after: pod.and_then(|it| it.after.clone()),
                     ..facts(row)
                 },
                 archive: pod.and_then(|it| Some(it.backup.as_ref()?.1.clone())),
@@ -489,6 +529,7 @@ impl Worker<'_> {
                 (Some(volume), _) => {
                     let job;
                     (job, names) = self.volumes_job(volume, &repository).await?;
+                    self.running.covers.get_or_init(|| names.clone());
                     job
                 }
                 (_, Some((_, files))) => Job::SaveImage(pb::SaveImage { record, files: files.clone() }),

@@ -5,6 +5,7 @@
 
 mod catalog;
 pub(crate) mod jobs;
+mod order;
 pub(crate) mod plan;
 mod report;
 pub(crate) mod restores;
@@ -13,7 +14,7 @@ pub(crate) mod state;
 mod tests;
 pub(crate) mod world;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -65,9 +66,24 @@ struct Shared {
 #[derive(Debug)]
 pub(crate) struct Running {
     task: Task,
+    started: Instant,
+    /// See [`Task::covers`].
+    covers: OnceLock<Vec<String>>,
     /// The bytes that are done, and all.
     progress: Mutex<(u64, u64)>,
     cancelled: Notify,
+}
+
+impl Running {
+    fn new(task: Task) -> Self {
+        let (covers, progress, cancelled) = Default::default();
+        Self { task, started: Instant::now(), covers, progress, cancelled }
+    }
+
+    fn task_now(&self) -> Task {
+        let covers = self.covers.get().cloned().unwrap_or_default();
+        Task { is_long: self.started.elapsed() > plan::LONG_JOB, covers, ..self.task.clone() }
+    }
 }
 
 fn differences<K: Ord + Clone + ToString, V: PartialEq + Clone + Serialize>(
@@ -117,6 +133,13 @@ impl Backups {
     /// Whether this site was restored, and may be only a test beside the original.
     pub(crate) fn is_drill(&self) -> bool {
         self.shared().state.site.mode == Mode::Drill
+    }
+
+    /// Whether a source's database runs, and the target has passed its last check.
+    pub(crate) fn can_upload_log(&self, name: &str) -> bool {
+        let Shared { world, check, .. } = &*self.shared();
+        check.failure.is_none()
+            && world.sources.get(name).is_some_and(|it| it.obstacle.is_none() && world.has_log(it))
     }
 
     /// Runs `change` after all earlier ones, and stores its result.
@@ -200,10 +223,9 @@ async fn turn(services: &Services) -> Result<Vec<Arc<Running>>, store::Error> {
     let state = backups.state();
     backups.cancel(&state, &world);
     let mut shared = backups.shared();
-    let running = shared.running.iter().map(|it| it.task.clone()).collect();
+    let running = shared.running.iter().map(|it| it.task_now()).collect();
     let tasks = plan::next(&state, &world, &shared.check, running, now_ms());
-    let start = |task| Arc::new(Running { task, progress: Mutex::default(), cancelled: Notify::new() });
-    let started = Vec::from_iter(tasks.into_iter().map(start));
+    let started = Vec::from_iter(tasks.into_iter().map(Running::new).map(Arc::new));
     shared.running.extend(started.iter().cloned());
     shared.world = world;
     Ok(started)

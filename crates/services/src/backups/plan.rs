@@ -1,6 +1,7 @@
 //! Decides what is due, and which jobs may run together. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use proffer_cluster::AgentId;
 use proffer_jobs::{Timetable, system_zones};
@@ -26,6 +27,8 @@ pub(super) const TIDY_DELAY_MS: u64 = 3_600_000;
 const TIDY_PATIENCE_MS: u64 = 6 * 3_600_000;
 /// Of backups, restores and maintenance on one agent. One team has only one of each, and so cannot delay all others.
 const JOBS_PER_AGENT: usize = 2;
+/// After this time a job no longer delays others: it leaves its slot for one of a second set.
+pub(super) const LONG_JOB: Duration = Duration::from_secs(120);
 const LOGS_PER_AGENT: usize = 4;
 /// Each job holds one of the leader's connections to agents.
 const JOBS_MAX: usize = 64;
@@ -50,6 +53,8 @@ pub(crate) enum Work {
         name: String,
         deletes: bool,
     },
+    /// Removes the lock of a machine that was declared gone.
+    Unlock(String),
     Save(String),
     Log(String),
     Verify(String),
@@ -65,6 +70,10 @@ pub(crate) struct Task {
     pub(crate) agent: AgentId,
     pub(crate) team: String,
     pub(crate) repositories: Vec<String>,
+    /// Whether it has run for [`LONG_JOB`].
+    pub(crate) is_long: bool,
+    /// The sources that it backs up from the same instant.
+    pub(crate) covers: Vec<String>,
 }
 
 /// The last check of the target in this term.
@@ -87,7 +96,7 @@ impl Check {
 
 impl Task {
     fn is_exclusive(&self) -> bool {
-        matches!(self.work, Work::Open { .. } | Work::Tidy { .. })
+        matches!(self.work, Work::Open { .. } | Work::Tidy { .. } | Work::Unlock(_))
     }
 
     /// Jobs of one lane share the slots of an agent.
@@ -95,7 +104,7 @@ impl Task {
         match self.work {
             Work::Check | Work::Finish(_) => 0,
             Work::Log(_) => 1,
-            Work::Open { is_log: true, .. } => 2,
+            Work::Open { is_log: true, .. } | Work::Unlock(_) => 2,
             Work::Open { .. } | Work::Tidy { .. } => 3,
             Work::Restore(..) | Work::Fetch(_) => 4,
             Work::Save(_) | Work::Verify(_) if self.team.is_empty() => 5,
@@ -109,7 +118,9 @@ impl Task {
             other.work != Work::Check && other.repositories.iter().any(|it| self.repositories.contains(it))
         };
         let conflicts = |other: &Task| {
-            other.work == self.work || (shares(other) && (self.is_exclusive() || other.is_exclusive()))
+            other.work == self.work
+                || matches!(&self.work, Work::Save(name) if other.covers.contains(name))
+                || (shares(other) && (self.is_exclusive() || other.is_exclusive()))
         };
         let lane = || running.iter().filter(|it| it.lane() == self.lane());
         let here = || lane().filter(|it| it.agent == self.agent);
@@ -117,7 +128,11 @@ impl Task {
         let has_slot = match self.lane() {
             0 => return running.iter().all(|it| it.work != self.work),
             1 => here().count() < LOGS_PER_AGENT && own < LOGS_PER_AGENT / 2,
-            _ => here().count() < JOBS_PER_AGENT && own == 0,
+            _ => {
+                let recent = || here().filter(|it| !it.is_long);
+                let has_first = recent().count() < JOBS_PER_AGENT && recent().all(|it| it.team != self.team);
+                has_first && here().count() < 2 * JOBS_PER_AGENT && own < 2
+            }
         };
         has_slot && lane().count() < JOBS_MAX && !running.iter().any(conflicts)
     }
@@ -200,6 +215,7 @@ impl State {
         };
         let saves = passes(Some(&schedule.cron), &mut self.site.ordered_ms);
         let verifies = passes(schedule.verify.as_ref(), &mut self.site.verified_ms);
+        let overtaken = self.overtaken(world);
         for (name, source) in &world.sources {
             if !self.items.contains_key(name) {
                 let count =
@@ -218,6 +234,7 @@ impl State {
                 _ if item.due_ms.is_some() => None,
                 (Kind::Volume, None) => Some(now + FIRST_BACKUP_MS),
                 (_, None) => Some(now),
+                _ if overtaken.contains(name.as_str()) => Some(now),
                 (Kind::State, Some(started)) if started + STATE_PERIOD_MS <= now => Some(now),
                 _ => None,
             };
@@ -316,7 +333,7 @@ pub(super) fn next(state: &State, world: &World, check: &Check, running: Vec<Tas
 
 impl Planner<'_> {
     fn add(&mut self, work: Work, agent: AgentId, team: &str, repositories: Vec<String>) {
-        let task = Task { work, agent, team: team.into(), repositories };
+        let task = Task { work, agent, team: team.into(), repositories, is_long: false, covers: Vec::new() };
         if task.fits(&self.tasks) && !task.repositories.iter().any(|it| self.reserved.contains(it)) {
             self.tasks.push(task);
         }
@@ -368,7 +385,17 @@ impl Planner<'_> {
             let patience = if is_urgent && !repository.is_log { TIDY_PATIENCE_MS } else { 0 };
             let is_due =
                 repository.prune_ms.is_some() || repository.tidy_ms.is_some_and(|at| at + patience <= now);
+            // An agent that is only away may still be deleting data.
+            let is_gone = |id: &u64| {
+                [&self.world.agents, &self.world.away].iter().all(|it| !it.contains(&AgentId(*id)))
+            };
             let work = match () {
+                () if may_write
+                    && !repository.lockers.is_empty()
+                    && repository.lockers.iter().all(is_gone) =>
+                {
+                    Work::Unlock(name.clone())
+                }
                 () if !Failure::allows(failure, now) || !repository.exists => continue,
                 () if may_write && repository.key != site.key => {
                     Work::Open { name: name.clone(), team: team.clone(), is_log: repository.is_log }
@@ -381,20 +408,21 @@ impl Planner<'_> {
             };
             self.add(work, self.agent_of(team, failure), team, vec![name.clone()]);
             // A log's uploads are short, and must not wait for another repository's maintenance.
-            self.reserved.extend((is_urgent && !repository.is_log).then(|| name.clone()));
+            let is_held_up = self.tasks.iter().any(|it| it.is_long && it.repositories.contains(name));
+            self.reserved.extend((is_urgent && !repository.is_log && !is_held_up).then(|| name.clone()));
         }
     }
 
     fn sources(&mut self, may_write: bool) {
         let (state, world, now) = (self.state, self.world, self.now);
-        let mut items = Vec::from_iter(&state.items);
+        let (mut items, awaited) = (Vec::from_iter(&state.items), state.awaited(world, now));
         // The state goes last, so that it has the catalog of the others.
         items.sort_by_key(|(name, item)| (*name == CLUSTER, item.due_ms));
         for (name, item) in items {
             let (source, team) = (world.sources.get(name), team_of(name));
             if let Some(source) = source.filter(|it| may_write && !item.is_excluded && it.obstacle.is_none())
             {
-                self.save(name, source, item);
+                self.save(name, source, item, source.after.as_deref().is_some_and(|it| awaited.contains(it)));
             }
             let Some(newest) =
                 item.good().next().filter(|_| Failure::allows(item.read_failure.as_ref(), now))
@@ -413,7 +441,7 @@ impl Planner<'_> {
         }
     }
 
-    fn save(&mut self, name: &str, source: &Source, item: &Item) {
+    fn save(&mut self, name: &str, source: &Source, item: &Item, awaits_pods: bool) {
         let (now, agent, has_log) = (self.now, source.agent.unwrap_or(self.any), self.world.has_log(source));
         if has_log && item.log.next_ms <= now && Failure::allows(item.log.failure.as_ref(), now) {
             self.write(Work::Log(name.into()), agent, name, true);
@@ -430,7 +458,7 @@ impl Planner<'_> {
             && now < due_ms + STATE_PERIOD_MS
             && item.good().next().is_some_and(|it| it.record.key == self.state.site.key)
             && self.tasks.iter().any(|it| matches!(it.work, Work::Save(_)));
-        if !awaits_log && !awaits_others {
+        if !awaits_log && !awaits_pods && !awaits_others {
             self.write(Work::Save(name.into()), agent, name, false);
         }
     }

@@ -37,7 +37,7 @@ fn transient(text: impl Into<String>) -> Cause {
 fn note_read(state: &mut State, backup: &Backup, result: &Result<(), Cause>, now: u64) {
     if let Some(cause) = result.as_ref().err().filter(|it| it.is_damage) {
         state.abandon(&backup.repository, now);
-        if cause.text.contains(proffer_restic::LOG_DAMAGE) {
+        if cause.is_log_damage {
             let archives = &mut state.item(&backup.record.name).log.archives;
             backup
                 .record

@@ -1,6 +1,6 @@
 //! The stored facts about backups. No I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use imbl::OrdMap;
 use proffer_records::backup::{Attempt, CLUSTER, Mode, Schedule, Unprotected};
@@ -70,6 +70,8 @@ pub(crate) struct Repository {
     pub(crate) tidy_ms: Option<u64>,
     pub(crate) prune_ms: Option<u64>,
     pub(crate) pruned_ms: u64,
+    /// The agents on which restic may still run with the exclusive lock.
+    pub(crate) lockers: BTreeSet<u64>,
     pub(crate) failure: Option<Failure>,
 }
 
@@ -93,6 +95,8 @@ pub(crate) struct Cause {
     /// A connection or a leader was lost.
     pub(crate) is_transient: bool,
     pub(crate) is_damage: bool,
+    pub(crate) is_log_damage: bool,
+    pub(crate) missing_repository: Option<String>,
 }
 
 impl Cause {
@@ -318,6 +322,8 @@ impl State {
     pub(crate) fn distrust(&mut self) {
         for repository in self.site.repositories.values_mut() {
             (repository.must_scan, repository.failure) = (true, None);
+            // They may be the agents of an original site that still runs.
+            repository.lockers.clear();
         }
         self.each_item(|_, item| item.log.close());
     }

@@ -3,11 +3,11 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use proffer_cluster::AgentId;
 use proffer_records::backup::{Keep, Mode};
-use proffer_restic::{RECORDS_HOST, Record};
+use proffer_restic::{RECORDS_HOST, Record, VolumeFacts};
 use proffer_wire::backups::v1::Snapshot;
 
 use super::catalog::{DAY_MS, batch_tags, log_for};
-use super::plan::{self, Check, Work};
+use super::plan::{self, Check, Task, Work};
 use super::state::{Part, Repository, Restore, State};
 use super::world::{Source, World};
 
@@ -171,9 +171,13 @@ fn random_histories_can_be_restored_to_every_promised_time() {
     }
 }
 
-fn planned(state: &State, world: &World) -> Vec<Work> {
+fn beside(running: &[Task], state: &State, world: &World) -> Vec<Task> {
     let check = Check { next_ms: u64::MAX, passed: Some((START_MS, AGENT)), failure: None };
-    plan::next(state, world, &check, Vec::new(), START_MS).into_iter().map(|it| it.work).collect()
+    plan::next(state, world, &check, running.into(), START_MS)
+}
+
+fn planned(state: &State, world: &World) -> Vec<Work> {
+    beside(&[], state, world).into_iter().map(|it| it.work).collect()
 }
 
 fn world() -> World {
@@ -208,4 +212,98 @@ fn a_restore_waits_for_its_agent_and_keeps_its_backup_from_retention() {
     assert_eq!(planned(&state, &world), [Work::Restore(7, 0)]);
     world.away.push(AgentId(2));
     assert_eq!(planned(&state, &world), []);
+}
+
+#[test]
+fn a_long_backup_does_not_delay_the_others_of_its_team() {
+    let (mut state, world) = (site(), world());
+    ["eng/a", "eng/b"].into_iter().zip(1..).for_each(|(name, at)| state.item(name).want(at));
+    let mut running = beside(&[], &state, &world);
+    assert_eq!(beside(&running, &state, &world), []);
+    running[0].is_long = true;
+    state.site.repositories.get_mut("team-eng").expect("known").prune_ms = Some(1);
+    assert_eq!(beside(&running, &state, &world)[0].work, Work::Save("eng/b".into()));
+    running[0].covers.push("eng/b".into());
+    assert_eq!(beside(&running, &state, &world), []);
+}
+
+#[test]
+fn only_the_lock_of_an_agent_that_is_gone_is_removed() {
+    let (mut state, mut world) = (site(), world());
+    state.site.repositories.get_mut("log-eng").expect("known").lockers.insert(2);
+    assert_eq!(planned(&state, &world), [Work::Unlock("log-eng".into())]);
+    world.away.push(AgentId(2));
+    assert_eq!(planned(&state, &world), []);
+}
+
+/// Pods of HDFS, each with the type that precedes its own.
+const ORDERED: [(&str, Option<&str>); 5] = [
+    ("data-0", Some("journal")),
+    ("journal-0", Some("name")),
+    ("journal-1", Some("name")),
+    ("journal-2", Some("name")),
+    ("name-0", None),
+];
+
+fn add_pod_backup(state: &mut State, pod: &str, time_ms: u64) {
+    let after = ORDERED.iter().find(|it| it.0 == pod).and_then(|it| it.1.map(Into::into));
+    let (name, volume) =
+        (format!("eng/hdfs/{pod}"), VolumeFacts { pod: Some(pod.into()), after, ..VolumeFacts::default() });
+    let record = Record {
+        name: name.clone(),
+        started_ms: time_ms,
+        time_ms,
+        snapshot: time_ms.to_string(),
+        volume,
+        ..Record::default()
+    };
+    state.item(&name).add("team-eng", record);
+}
+
+#[test]
+fn a_backup_of_one_pod_type_is_followed_by_those_of_the_next() {
+    let (mut state, mut world) = (site(), World { agents: vec![AGENT], ..World::default() });
+    (state.site.ordered_ms, state.site.generation) = (START_MS, 1);
+    for (pod, after) in ORDERED {
+        let [pod_type, after] =
+            [pod.split('-').next(), after].map(|it| it.map(|it| format!("eng/hdfs/{it}")));
+        world.sources.insert(
+            format!("eng/hdfs/{pod}"),
+            Source { agent: Some(AGENT), pod_type, after, ..Source::default() },
+        );
+        add_pod_backup(&mut state, pod, 1);
+    }
+    state.item("eng/hdfs/name-0").want(2);
+    state.item("eng/hdfs/journal-1").want(1);
+    let mut order = Vec::new();
+    while let [Work::Save(name)] = &planned(&state, &world)[..] {
+        order.push(name.replace("eng/hdfs/", ""));
+        add_pod_backup(&mut state, &order[order.len() - 1], START_MS + order.len() as u64);
+        state.observe(&world, 1, START_MS);
+    }
+    assert_eq!(order, ["name-0", "journal-1", "journal-0", "journal-2", "data-0"]);
+}
+
+#[test]
+fn a_restore_skips_the_backups_of_an_interrupted_run() {
+    let mut state = site();
+    let run = ["name-0", "journal-0", "journal-1", "journal-2", "data-0"];
+    run.into_iter().zip(10..).for_each(|(pod, at)| add_pod_backup(&mut state, pod, at));
+    let mut restored = Vec::new();
+    for (pod, at) in run.into_iter().zip(20..) {
+        add_pod_backup(&mut state, pod, at);
+        let mut parts = run.map(|pod| {
+            let backup = state.items[&format!("eng/hdfs/{pod}")].good().next().expect("a backup").clone();
+            Part {
+                volume: backup.record.name.clone(),
+                facts: backup.record.volume.clone(),
+                backup: Some(backup),
+                ..Part::default()
+            }
+        });
+        state.align(&mut parts);
+        restored.push(parts.map(|it| it.backup.expect("a backup").record.time_ms));
+    }
+    assert_eq!(restored[..4], [[10, 11, 12, 13, 14]; 4]);
+    assert_eq!(restored[4], [20, 21, 22, 23, 24]);
 }

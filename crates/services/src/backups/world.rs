@@ -8,7 +8,7 @@ use proffer_records::backup::{CLUSTER, Unprotected};
 use proffer_restic::Kind;
 use proffer_types::features::BACKUPS;
 
-use super::state::image_name;
+use super::state::{image_name, role_of};
 use crate::packages::Snapshot;
 use crate::pushed::plan::{Catalog, Key};
 
@@ -39,6 +39,9 @@ pub(crate) struct Source {
     pub(crate) is_lost: bool,
     /// A volume that waits for its data.
     pub(crate) is_restoring: bool,
+    /// `ROLE/TYPE` of its pod, and of the pods whose backups precede its own.
+    pub(crate) pod_type: Option<String>,
+    pub(crate) after: Option<String>,
 }
 
 fn is_away(agent: &Agent) -> bool {
@@ -87,7 +90,10 @@ impl World {
                 }),
                 (state, _) => Some(format!("it is {}", state.name().to_lowercase())),
             };
+            let in_role = |kind: &String| format!("{}/{kind}", role_of(&volume.name).unwrap_or_default());
             let source = Source {
+                pod_type: pod.map(|it| in_role(&it.pod.kind)),
+                after: pod.and_then(|it| it.after.as_ref()).map(in_role),
                 volume: Some(volume.name.clone()),
                 uid: pod
                     .is_none_or(|it| !it.is_leader_only)

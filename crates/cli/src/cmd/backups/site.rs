@@ -70,7 +70,7 @@ impl Origin {
         state.unwrap_or_else(|error| Err(Error::Failed(error.to_string()))).map_err(|error| {
             let code = match error {
                 Error::WrongKey(_) => Code::Denied,
-                Error::NoRepository(_) => Code::NotFound,
+                Error::NoRepository { .. } => Code::NotFound,
                 _ => Code::Failed,
             };
             Failure::new(code, clean(&format!("cannot restore the site: {error}")))

@@ -143,6 +143,37 @@ fn a_bad_target_is_reported_with_its_cause() {
 }
 
 #[test]
+fn a_machine_that_dies_in_a_prune_blocks_nothing_and_a_restore_needs_room() {
+    let test = "a_machine_that_dies_in_a_prune_blocks_nothing_and_a_restore_needs_room";
+    let Some(site) = site_with(test, [FIRST, "host-2"], &["restic"]) else { return };
+    let operator = cluster(&site);
+    let on = |script: &str| operator.on(FIRST, script);
+    on(
+        "proffer volume create eng/files --size 32MiB --agent host-2; proffer backup schedule --verify '* * * * *'",
+    );
+    let sum = inside(&operator, FIRST, "eng/files", &format!("{FILL}; {SUM}"));
+    on("proffer backup target $TARGET; proffer backup run --wait");
+    operator
+        .until(FIRST, "proffer backup list eng/files -o json", |it| it["backups"][0]["verified_ms"].is_u64());
+
+    // restic reads the index after it has taken the lock, and so waits for the pipe.
+    let pipe = format!("$TARGET/team-eng/index/{}", "0".repeat(64));
+    on(&format!(
+        "proffer backup schedule --verify never; mkfifo {pipe}; proffer backup prune >/dev/null 2>&1 &
+        until [ -n \"$(ls $TARGET/team-eng/locks)\" ]; do sleep 0.1; done"
+    ));
+    operator.machine("host-2").end();
+    on(&format!("rm {pipe}; proffer agent gone host-2 --yes"));
+
+    let volumes = "/var/lib/proffer/agent/volumes";
+    on(&format!("mount -t tmpfs -o size=2m tmpfs {volumes}"));
+    refused(&operator, FIRST, "proffer backup restore --machine host-2", "too little room");
+    on(&format!("mount -o remount,size=64m {volumes}; proffer backup restore eng/files"));
+    assert_eq!(inside(&operator, FIRST, "eng/files", SUM), sum);
+    on("proffer backup run eng/files --wait");
+}
+
+#[test]
 fn a_drill_takes_over_with_the_newest_data_or_says_why_not() {
     let test = "a_drill_takes_over_with_the_newest_data_or_says_why_not";
     let Some(site) = site_with(test, [FIRST, "new-1"], &["restic"]) else { return };

@@ -1,8 +1,10 @@
 //! `/proffer/v1/backups`.
 
+mod catch_up;
 mod place;
 mod restore;
 mod select;
+mod take_over;
 mod target;
 
 use proffer_cluster::Cluster;
@@ -18,6 +20,7 @@ use super::call::Call;
 use super::fault::{Fault, Reply, ok};
 use crate::backups::state::{Cause, Failure, Item, State, role_of};
 use crate::backups::world::World;
+pub(super) use catch_up::archive_logs;
 
 const PAUSE_RANGE_MS: std::ops::RangeInclusive<u64> = 100..=600_000;
 
@@ -82,7 +85,7 @@ pub(super) async fn route(call: &Call, path: &[&str]) -> Reply {
         ("PUT", ["schedule"]) => schedule(call).await,
         ("POST", ["restores"]) => Box::pin(restore::start(call)).await,
         ("DELETE", ["restores", id]) => restore::cancel(call, id).await,
-        ("POST", ["take-over"]) => Box::pin(restore::take_over(call)).await,
+        ("POST", ["take-over"]) => Box::pin(take_over::start(call)).await,
         ("POST", ["prune"]) => prune(call).await,
         ("POST", ["keys"]) => {
             call.access.require_for_cluster(Action::ChangeMasters)?;

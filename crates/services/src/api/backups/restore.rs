@@ -2,110 +2,49 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use proffer_client::volumes::{Volume, VolumeFilter};
 use proffer_cluster::{AgentId, Cluster};
 use proffer_marathon::{PathId, VolumeMount};
 use proffer_packages::plan::{PodId, PodVolume};
-use proffer_records::backup::{CLUSTER, Mode, RestoreRequest, Unprotected};
+use proffer_records::backup::{CLUSTER, RestoreRequest, Unprotected};
 use proffer_records::text::second;
-use proffer_restic::Kind;
+use proffer_restic::{Kind, Record};
 use proffer_types::access::Permission;
 use proffer_types::volume::{VolumeState, check_labels};
 use proffer_types::{Action, VolumeName};
-use proffer_wire::backups::v1 as pb;
-use proffer_wire::backups::v1::run_backup_job_request::Job;
 use tracing::info;
 
 use super::super::call::Call;
 use super::super::fault::{Fault, Reply, ok};
 use super::super::{installations, packages};
+use super::catch_up::current_state;
 use super::place::place;
-use super::{body, edit, require, require_mode, sees, select, survey};
+use super::{body, edit, require, sees, select, survey};
 use crate::backups::jobs::facts;
-use crate::backups::state::{Failure, Part, Restore, Sibling, State, role_of, team_of};
+use crate::backups::state::{Failure, Part, Restore, Sibling, State, role_of};
 use crate::backups::world::{World, source_name};
 
-/// How long a request waits for the newest snapshots, within the masters' limit for a response.
-const POLLS: usize = 150;
-const POLL: Duration = Duration::from_millis(100);
-/// The original of a drill keeps writing to the target. A scan counts only for a client's retry of the request that caused it.
-const DRILL_SCAN_MS: u64 = 1_500;
-
-struct Planner<'a> {
+pub(super) struct Planner<'a> {
     call: &'a Call,
-    request: RestoreRequest,
-    state: Arc<State>,
+    pub(super) request: RestoreRequest,
+    pub(super) state: Arc<State>,
     cluster: Cluster,
-    world: World,
+    pub(super) world: World,
     /// The masters' records, without volumes that are being destroyed.
-    rows: BTreeMap<String, Volume>,
-    restore: Restore,
+    pub(super) rows: BTreeMap<String, Volume>,
+    pub(super) restore: Restore,
 }
 
-fn is_lost(row: &Volume) -> bool {
+pub(super) fn is_lost(row: &Volume) -> bool {
     matches!(
         VolumeState::from_name(&row.state),
         Some(VolumeState::Lost | VolumeState::Missing | VolumeState::Restoring)
     )
 }
 
-/// Waits until the catalog has all that the target has, and the open logs reach `at_ms`.
-async fn current_state(call: &Call, at_ms: Option<u64>) -> Result<Arc<State>, Fault> {
-    let backups = &call.services.backups;
-    require_mode(&backups.state(), false)?;
-    let teams = BTreeSet::from_iter(
-        backups.state().items.keys().filter(|name| sees(call, name)).map(|name| team_of(name).to_owned()),
-    );
-    let is_behind = |state: &State, name: &String| {
-        let log = &state.items[name].log;
-        let until_ms = log.open.and_then(|id| log.archives.get(&id)).map(|it| it.until_ms);
-        state.site.mode == Mode::Active
-            && log.failure.is_none()
-            && sees(call, name)
-            && until_ms.zip(at_ms).is_some_and(|(until, at)| until < at)
-    };
-    edit(call, |state| {
-        for name in Vec::from_iter(state.items.keys().filter(|name| is_behind(state, name)).cloned()) {
-            state.item(&name).log.next_ms = 0;
-        }
-        let own = || state.site.repositories.values().filter(|it| it.exists && teams.contains(&it.team));
-        if state.site.mode != Mode::Active
-            && own().all(|it| !it.must_scan && it.scanned_ms + DRILL_SCAN_MS < call.now)
-        {
-            state.site.repositories.values_mut().for_each(|it| it.must_scan |= teams.contains(&it.team));
-        }
-    })
-    .await?;
-    for poll in 0.. {
-        let state = backups.state();
-        let mut unread = state
-            .site
-            .repositories
-            .iter()
-            .filter(|(_, it)| it.exists && it.must_scan && teams.contains(&it.team));
-        let failed =
-            unread.clone().find_map(|(name, it)| Some((name, Failure::shown(it.failure.as_ref())?.error?)));
-        match (failed, unread.next()) {
-            (Some((name, why)), _) => {
-                return Err(Fault::new(409, format!("cannot read the repository {name} {why}")));
-            }
-            (_, Some(_)) if poll >= POLLS => {
-                return Err(Fault::new(
-                    503,
-                    "the list of backups is still being read; that needs an agent with restic",
-                ));
-            }
-            (_, None) if poll >= POLLS || !state.items.keys().any(|name| is_behind(&state, name)) => break,
-            _ => tokio::time::sleep(POLL).await,
-        }
-    }
-    Ok(backups.state())
-}
-
 impl<'a> Planner<'a> {
-    async fn new(call: &'a Call, request: RestoreRequest) -> Result<Self, Fault> {
+    pub(super) async fn new(call: &'a Call, request: RestoreRequest) -> Result<Self, Fault> {
         if let Some(at_ms) = request.at_ms.filter(|at| *at > call.now) {
             return Err(Fault::new(
                 422,
@@ -130,7 +69,7 @@ impl<'a> Planner<'a> {
         Ok(Self { call, request, state, cluster, world, rows, restore })
     }
 
-    fn skip(&mut self, name: &str, why: impl Into<String>) {
+    pub(super) fn skip(&mut self, name: &str, why: impl Into<String>) {
         self.restore.skipped.push(Unprotected { name: name.into(), why: why.into() });
     }
 
@@ -207,7 +146,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Restores existing or lost volumes under their own names. Pods keep the data of their replicas if that is newer.
-    fn volumes(&mut self, names: &BTreeSet<String>) -> Result<(), Fault> {
+    pub(super) fn volumes(&mut self, names: &BTreeSet<String>) -> Result<(), Fault> {
         let pods = self.world.pods.clone();
         for name in names {
             let Some((installation, pod)) = pods.get(name) else {
@@ -292,10 +231,9 @@ impl<'a> Planner<'a> {
             return self.volumes(&own);
         }
         // A replaced pod has had several volumes.
-        let mut newest = BTreeMap::new();
+        let (state, mut newest) = (Arc::clone(&self.state), BTreeMap::new());
         for source in sources {
-            let Some(record) =
-                self.state.items.get(source).and_then(|it| it.good().next()).map(|it| &it.record)
+            let Some(record) = state.items.get(source).and_then(|it| it.good().next()).map(|it| &it.record)
             else {
                 continue;
             };
@@ -306,9 +244,20 @@ impl<'a> Planner<'a> {
             } else {
                 pod.clone()
             };
-            let entry = newest.entry(pod).or_insert((record.time_ms, source));
-            *entry = (*entry).max((record.time_ms, source));
+            let entry = newest.entry(pod).or_insert((record, source));
+            *entry = std::cmp::max_by_key(*entry, (record, source), |it| it.0.time_ms);
         }
+        // Followers copy their leader. Of other types, the newest backup says how many pods had not been removed.
+        let (mut newest, mut room) = (Vec::from_iter(newest), BTreeMap::new());
+        newest.sort_by_key(|(_, (record, _))| std::cmp::Reverse((record.volume.leads, record.time_ms)));
+        newest.retain(|(_, (Record { volume, .. }, _))| {
+            let left = room.entry(volume.pod_type()).or_insert(match self.request.at_ms {
+                _ if volume.leads => 1,
+                Some(_) => usize::MAX,
+                None => volume.peers.max(1),
+            });
+            left.checked_sub(1).inspect(|rest| *left = *rest).is_some()
+        });
         if copies && newest.len() > 1 {
             let advice = "stop its pods and add --overwrite, or restore one volume with --as NEW";
             return Err(Fault::conflict(
@@ -451,52 +400,11 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The volumes that a drill has restored before their newest backup. Those with a chosen time are kept, and listed.
-    fn outdated(&mut self) -> BTreeSet<String> {
-        let (state, mut last) = (Arc::clone(&self.state), BTreeMap::new());
-        for (id, restore) in &state.restores {
-            let exists = |part: &&Part| {
-                self.rows.get(&part.volume).is_some_and(|row| Some(row.uid) == part.uid && !is_lost(row))
-            };
-            last.extend(
-                restore
-                    .parts
-                    .iter()
-                    .filter(|it| it.is_done)
-                    .filter(exists)
-                    .map(|part| (&part.volume, (id, restore, part))),
-            );
+    /// Settles each part's backup and agent.
+    pub(super) fn place(&mut self) -> Result<(), Fault> {
+        for volume in self.state.align(&mut self.restore.parts) {
+            self.skip(&volume, "its newest backup, which those of the other pods do not match");
         }
-        let is_behind = |part: &Part| {
-            let Some(used) = &part.backup else { return false };
-            let pod = self.world.pods.get(&part.volume).map(|(_, pod)| pod);
-            let item = state
-                .items
-                .get(&used.record.name)
-                .filter(|_| source_name(&part.volume, pod) == used.record.name);
-            item.and_then(|it| it.choose(None).ok()).is_some_and(|(newest, log)| {
-                newest.record.snapshot != used.record.snapshot || log != part.archive.as_ref()
-            })
-        };
-        // A database's empty standby belongs to its primary.
-        let behind = BTreeSet::from_iter(
-            last.values()
-                .filter(|(.., part)| is_behind(part))
-                .map(|(id, _, part)| (*id, role_of(&part.volume))),
-        );
-        let mut names = BTreeSet::new();
-        for (name, (id, restore, _)) in last {
-            match restore.at_ms {
-                Some(at_ms) => {
-                    self.skip(name, format!("it keeps the data that was restored as of {}", second(at_ms)))
-                }
-                None => names.extend(behind.contains(&(id, role_of(name))).then(|| name.clone())),
-            }
-        }
-        names
-    }
-
-    fn place(&mut self) -> Result<(), Fault> {
         let given = self.request.agent.as_deref().map(|text| {
             let id = AgentId::parse(text).ok().map(|(_, id)| id);
             let found = self.cluster.agents().find(|it| it.host == text || Some(it.id) == id);
@@ -508,7 +416,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Stores the restore, together with `change`. One that is running already is returned instead.
-    async fn commit(self, change: impl FnOnce(&mut State)) -> Reply {
+    pub(super) async fn commit(self, change: impl FnOnce(&mut State)) -> Reply {
         let Self { call, restore, request, .. } = self;
         let volumes = |it: &Restore| {
             BTreeSet::from_iter(it.parts.iter().map(|part| (part.volume.clone(), part.until_ms)))
@@ -575,74 +483,6 @@ pub(super) async fn start(call: &Call) -> Reply {
     }
     planner.place()?;
     planner.commit(|_| {}).await
-}
-
-/// The original may have got services, secrets and volumes since a drill began.
-fn require_newest_state(state: &State) -> Result<(), Fault> {
-    let all = state.items.get(CLUSTER).into_iter().flat_map(|it| it.good());
-    match Vec::from_iter(all.filter(|it| it.record.started_ms > state.site.listed_state_ms))[..] {
-        [newest, _, ..] => Err(Fault::conflict(
-            format!(
-                "the target has a newer state of the cluster than this site, from {}",
-                second(newest.record.time_ms)
-            ),
-            "nothing was changed: reset these machines and run `proffer init --restore` again, or add --as-is to lose the changes since",
-        )),
-        _ => Ok(()),
-    }
-}
-
-/// Makes a restored site the real one: claims the target, restores the lost volumes, and resumes the workloads.
-pub(super) async fn take_over(call: &Call) -> Reply {
-    call.access.require_for_cluster(Action::ChangeMasters)?;
-    let (backups, dry_run) = (&call.services.backups, call.flag("dry_run", false)?);
-    let state = backups.state();
-    if let Some((id, running)) = state.unfinished().find(|(_, it)| it.resumes) {
-        return ok(&backups.report(call.now).restore(*id, running));
-    } else if state.site.mode == Mode::Active {
-        let advice = "`proffer backup restore ID` restores a volume, and `proffer framework resume` starts what is suspended";
-        return Err(Fault::conflict("this site has its backup target already", advice));
-    }
-    let mut planner = Planner::new(call, RestoreRequest { dry_run, ..RestoreRequest::default() }).await?;
-    if state.site.mode == Mode::Drill {
-        let mut names =
-            BTreeSet::from_iter(planner.rows.values().filter(|it| is_lost(it)).map(|it| it.name.clone()));
-        if !call.flag("as_is", false)? {
-            require_newest_state(&planner.state)?;
-            names.extend(planner.outdated());
-        }
-        planner.request.overwrite = true;
-        planner.volumes(&names)?;
-        planner.place()?;
-        // The site had these volumes, whatever its teams' limits are.
-        (planner.restore.author, planner.restore.resumes) = (None, true);
-    }
-    let mut claim = 0;
-    if !dry_run {
-        let (last, agent) = backups.read_claims(&planner.world.agents).await?;
-        claim = last.max(state.site.claim) + 1;
-        let job = Job::Claim(pb::Claim { number: claim });
-        let claimed =
-            backups.run((agent, backups.repository(proffer_restic::CLUSTER).await?, job), None).await;
-        claimed.map_err(|cause| {
-            Fault::conflict(
-                format!("cannot write to the target: {}", cause.text),
-                "give credentials that may, with `proffer backup target URL --env-file FILE`",
-            )
-        })?;
-    }
-    let reply = planner.commit(|state| {
-        let site = &mut state.site;
-        (site.mode, site.claim, site.claimed_ms) = (Mode::Active, claim, call.now);
-        (site.ordered_ms, site.verified_ms) = (call.now, call.now);
-        state.each_item(|_, item| {
-            (item.due_ms, item.failure, item.log.failure) = (None, None, None);
-            item.log.close();
-        });
-        state.item(CLUSTER).want(call.now);
-        state.distrust();
-    });
-    reply.await.inspect(|_| backups.check_again())
 }
 
 pub(super) async fn cancel(call: &Call, id: &str) -> Reply {
