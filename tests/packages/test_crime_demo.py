@@ -3,6 +3,7 @@
 import json
 from typing import Any
 
+from backups import back_up, restore
 from cluster import Cluster, get, until
 
 ROWS = 200_000
@@ -23,7 +24,11 @@ with Cluster(masters=3) as cluster:
     cluster.install("crime-demo", "brokers=3", f"rows={ROWS}", "rate=400")
     progress()
     cluster.answered("crime-demo")
+    back_up(cluster, "crime-demo")
     cluster.kill("kafka", "broker-0")
+    progress()
+    # The job computes all results again.
+    restore(cluster, "crime-demo")
     progress()
     for worker in ("worker-0", "worker-1"):
         cluster.kill("spark", worker)

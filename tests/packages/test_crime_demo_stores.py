@@ -3,6 +3,7 @@
 import json
 from typing import Any
 
+from backups import back_up, restore
 from cluster import Cluster, get, until
 
 ROWS = 10_000
@@ -18,10 +19,12 @@ with Cluster(agents=1) as cluster:
         assert "redis" not in [package["name"] for package in cluster.json("package", "list")["packages"]]
         assert until("the first rows", lambda: status().get("in_store")) < ROWS, "the rows ran out before the faults"
         cluster.answered(f"crime-demo store={store}")
+        back_up(cluster, "crime-demo")
         cluster.kill(store, max(cluster.pods(store), key=lambda pod: pod["leads"])["name"])
         cluster.kill("crime-demo", "job-0")
         cluster.settle(store)
         cluster.settle("crime-demo")
+        restore(cluster, "crime-demo")
         cluster.run("package", "upgrade", "crime-demo", "--set=rate=20000")
 
         final = until("all rows", lambda: (now := status()).get("on_map", 0) >= WANTED["on_map"] and now["in_store"] >= ROWS and now)

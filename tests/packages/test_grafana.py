@@ -6,6 +6,7 @@ import time
 from typing import Any
 from urllib.parse import urlencode
 
+from backups import back_up, restore
 from cluster import Cluster, get
 
 IMAGE = "image=test/not-grafana:1"
@@ -52,5 +53,9 @@ with Cluster() as cluster:
     cluster.kill("grafana", "server-0")
     cluster.settle("grafana")
     assert cluster.run("grafana", "password") == password
+    cluster.run("exec", "grafana", "--", "sh", "-c", "echo 7 > /var/lib/grafana/grafana.db")
+    back_up(cluster, "grafana")
+    restore(cluster, "grafana")
+    assert read("/var/lib/grafana/grafana.db") == 7 and cluster.run("grafana", "password") == password
     assert "would stop grafana" in cluster.call("package", "uninstall", "influxdb").stderr
     cluster.uninstall("grafana", "influxdb")

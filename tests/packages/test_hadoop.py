@@ -5,6 +5,7 @@ import re
 import subprocess
 from collections import Counter
 
+from backups import back_up, restore
 from cluster import PROFFER, Cluster
 
 WORDS = [f"word{number % 7}" for number in range(10_000)]
@@ -33,6 +34,9 @@ with Cluster() as cluster:
     assert job.returncode == 0, log
     assert cluster.run("hdfs", "dfs", "-cat", "/second/part-*") == COUNTS
 
+    back_up(cluster, "hadoop")
+    restore(cluster, "hadoop")
+    assert application in cluster.run("hadoop", "yarn", "application", "-list", "-appStates", "ALL")
     assert "MRAppMaster" in cluster.run("hadoop", "yarn", "logs", "-applicationId", application)
     again = cluster.call("hadoop", "example", "wordcount", "/in", "/first")
     assert again.returncode != 0 and "already exists" in again.stderr, again

@@ -1,5 +1,6 @@
-"""InfluxDB keeps its points through a kill."""
+"""InfluxDB keeps its points through a kill, and returns from a backup."""
 
+from backups import back_up, restore
 from cluster import Cluster, get
 
 with Cluster() as cluster:
@@ -16,5 +17,8 @@ with Cluster() as cluster:
     cluster.answered("influxdb")
     cluster.kill("influxdb", "server-0")
     cluster.settle("influxdb")
+    assert total() == 5050
+    back_up(cluster, "influxdb")
+    restore(cluster, "influxdb")
     assert total() == 5050
     cluster.uninstall("influxdb")

@@ -1,8 +1,9 @@
-"""A kernel that is started through Jupyter's API computes a cell, and its file survives a kill."""
+"""A kernel that is started through Jupyter's API computes a cell, and its file survives a kill and a restore."""
 
 import json
 import urllib.error
 
+from backups import back_up, restore
 from cluster import Cluster, get
 from notebook import compute
 
@@ -24,5 +25,9 @@ with Cluster() as cluster:
 
     cluster.kill("jupyter", "server-0")
     cluster.settle("jupyter")
+    assert json.loads(get(f"{base}/api/contents/note.txt{token}"))["content"] == "kept"
+    back_up(cluster, "jupyter")
+    restore(cluster, "jupyter")
+    base, _ = cluster.run("jupyter", "url").split("/lab")
     assert json.loads(get(f"{base}/api/contents/note.txt{token}"))["content"] == "kept"
     cluster.uninstall("jupyter")

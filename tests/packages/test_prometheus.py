@@ -1,8 +1,9 @@
-"""Prometheus scrapes the secured cluster that it runs on, and keeps its samples through a kill."""
+"""Prometheus scrapes the secured cluster that it runs on, and keeps its samples through a kill and a restore."""
 
 import json
 import time
 
+from backups import back_up, restore
 from cluster import Cluster, get, until
 
 with Cluster() as cluster:
@@ -39,6 +40,9 @@ with Cluster() as cluster:
     before = time.time()
     cluster.kill("prometheus", "server-0")
     cluster.settle("prometheus")
+    assert value(f"max(proffer_agents_connected @ {before})") == ["2"]
+    back_up(cluster, "prometheus")
+    restore(cluster, "prometheus")
     assert value(f"max(proffer_agents_connected @ {before})") == ["2"]
 
     cluster.run("package", "upgrade", "prometheus", f"--set=masters={json.dumps([master])}")

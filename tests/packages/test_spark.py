@@ -2,6 +2,7 @@
 
 import subprocess
 
+from backups import back_up, restore
 from cluster import PROFFER, Cluster
 
 JOB = """
@@ -22,11 +23,14 @@ with Cluster() as cluster:
         assert running.stdout is not None
         assert running.stdout.readline() == "5050 ['two words', '-x']\n"
         cluster.answered("spark")
+        back_up(cluster, "spark")
         cluster.kill("spark", "master-0")
         cluster.kill("spark", "worker-0")
         assert running.stdout.read() == "780\n"
     assert running.returncode == 7
     cluster.settle("spark")
+    # The backup names an application and a worker that no longer exist.
+    restore(cluster, "spark")
 
     # The image's user has no home, where downloads go by default.
     job.write_text("import pyspark; print(pyspark.SparkContext().getConf().get('spark.jars'))")

@@ -6,6 +6,7 @@ import subprocess
 import threading
 from pathlib import Path
 
+from backups import back_up, restore
 from cluster import PROFFER, Cluster, until
 
 GREETING = "it's 100%, [a+b] $HOME"
@@ -83,6 +84,8 @@ with Cluster() as cluster:
     assert sum(workers()) == 2
     catch_up()
 
+    back_up(cluster, "storm")
+    restore(cluster, "storm")
     cluster.kill("storm", "nimbus-0")
     pod("stop", "nimbus", "0")
     catch_up()

@@ -152,6 +152,7 @@ fn selected(names: &[String]) -> Result<Vec<String>> {
     let mut known: Vec<&str> = all.iter().map(String::as_str).chain(SHARED.map(|(name, _)| name)).collect();
     known.sort_unstable();
     known.dedup();
+    let names = Vec::from_iter(names.iter().map(|name| name.trim_end_matches("-backup").to_owned()));
     if let Some(unknown) = names.iter().find(|name| !known.contains(&name.as_str())) {
         bail!("there is no test image for `{unknown}`; choose from {}", known.join(", "));
     }

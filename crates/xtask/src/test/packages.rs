@@ -13,7 +13,10 @@ const LIMIT: Duration = Duration::from_secs(40 * 60);
 
 /// Tests these packages, or all if there are no names, one at a time.
 pub(super) fn run(names: &[String], mut report: Report) -> Result<bool> {
-    install::need(&[("mkfs.btrfs", "btrfs-progs", "to enforce the size of volumes")])?;
+    install::need(&[
+        ("mkfs.btrfs", "btrfs-progs", "to enforce the size of volumes"),
+        ("restic", "conda-forge::restic", "to take backups"),
+    ])?;
     let programs = dev::build()?;
     let registry = Registry::start(names, 0)?;
     let files = std::fs::read_dir(workspace::root().join("tests/packages"))?.flatten();
@@ -25,7 +28,11 @@ pub(super) fn run(names: &[String], mut report: Report) -> Result<bool> {
         let Some(name) = name.map(|name| name.replace('_', "-")) else { continue };
         if names.is_empty() || names.contains(&name) {
             let mut test = Command::new("python3");
-            test.arg("-Bu").arg(&file).arg(&programs.cli).arg(registry.agent_flag());
+            test.env("PATH", install::path())
+                .arg("-Bu")
+                .arg(&file)
+                .arg(&programs.cli)
+                .arg(registry.agent_flag());
             let ended = process::show(test, LIMIT)?;
             println!("package {name}: {} ({:.0} s)", ended.how(), ended.took.as_secs_f64());
             report.add_one(&format!("package {name}"), ended.ok());
