@@ -102,6 +102,13 @@ impl Installation {
         self.generate("", &release.plan.generate, true)
     }
 
+    /// Without the certificates, which only its pods need.
+    pub(crate) fn shown_passwords(&self, release: &Release) -> Value {
+        let mut kinds = release.plan.generate.clone();
+        kinds.retain(|_, kind| *kind == Generated::Password);
+        self.generate("", &kinds, true)
+    }
+
     fn generate(&self, scope: &str, kinds: &BTreeMap<String, Generated>, passwords: bool) -> Value {
         let value = |name: &str, kind: Generated| {
             let input = format!("{scope}\0{name}\0{}", kind as u8);
@@ -111,6 +118,7 @@ impl Installation {
                 Generated::Password => {
                     bytes.iter().map(|byte| char::from(ALPHANUMERIC[usize::from(*byte) % 62])).collect()
                 }
+                Generated::Certificate => certificate(&bytes).expect("any 32 bytes are an Ed25519 key"),
                 Generated::Id => {
                     // The first character is then a letter, so that no program takes the id for an option.
                     bytes[0] &= 0x7f;
@@ -122,7 +130,16 @@ impl Installation {
                 }
             }
         };
-        let wanted = kinds.iter().filter(|(_, kind)| (**kind == Generated::Password) == passwords);
+        let wanted = kinds.iter().filter(|(_, kind)| kind.is_secret() == passwords);
         Value::Object(wanted.map(|(name, kind)| (name.clone(), value(name, *kind).into())).collect())
     }
+}
+
+/// In PEM. Ed25519 signs without randomness, so every daemon derives the same text, and no pod restarts for it.
+fn certificate(seed: &[u8; 32]) -> Result<String, rcgen::Error> {
+    const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
+    let key = rcgen::KeyPair::try_from([PKCS8_PREFIX, seed].concat())?;
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    Ok(key.serialize_pem() + &params.self_signed(&key)?.pem())
 }

@@ -164,7 +164,7 @@ impl Survey<'_> {
             files: files.unwrap_or_default(),
             options: release.options.clone(),
             context: installation.context(release, Some(&|id| self.ready(id).is_some())),
-            secrets: installation.passwords(release),
+            secrets: installation.shown_passwords(release),
             warnings,
             rolled_back: installation.rolled_back.clone(),
             given: release.given.clone(),

@@ -28,11 +28,26 @@ pub(crate) struct Plan {
     pub keep_options: Vec<String>,
     #[serde(default)]
     pub install_defaults: Vec<InstallDefaults>,
+    /// By option: a template whose result no update may change.
+    #[serde(default)]
+    pub fixed: BTreeMap<String, String>,
+    #[serde(default)]
+    pub sizes: Vec<Size>,
     #[serde(default)]
     pub generate: BTreeMap<String, Generated>,
     pub pod: BTreeMap<String, PodType>,
     #[serde(default)]
     pub endpoints: BTreeMap<String, Endpoint>,
+}
+
+/// A numeric option that must have room for others. A schema cannot compare two values.
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Size {
+    pub option: String,
+    pub holds: Vec<String>,
+    #[serde(default)]
+    pub plus: u32,
 }
 
 /// Options for new installations with at least so many machines and pods.
@@ -50,6 +65,14 @@ pub(crate) enum Generated {
     Id,
     Uuid,
     Password,
+    /// A private key and its self-signed certificate.
+    Certificate,
+}
+
+impl Generated {
+    pub(crate) fn is_secret(self) -> bool {
+        matches!(self, Self::Password | Self::Certificate)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -442,8 +465,8 @@ impl PodType {
         if self.before_replace.is_some() && (self.volume.is_none() || self.lead.is_some() || self.quorum) {
             return Err("`before_replace` needs a `volume`, and neither `lead` nor `quorum`".into());
         }
-        if self.generate.values().any(|kind| *kind == Generated::Password) {
-            return Err("generate: passwords belong in the top-level [generate]".into());
+        if self.generate.values().any(|kind| kind.is_secret()) {
+            return Err("generate: certificates and passwords belong in the top-level [generate]".into());
         }
         if let Some(file) = self.files.values().find(|file| package.file(file.source()).is_none()) {
             return Err(format!("files: the package has no file `{}`", file.source()));

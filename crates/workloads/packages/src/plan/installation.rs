@@ -357,6 +357,7 @@ impl Installation {
         }
         let (release, mut next) =
             (release.following(self.release())?, Self { rolled_back: None, ..self.clone() });
+        release.check_fixed(self.release())?;
         if release == *self.release() {
             return Ok(Self { forced: force.then_some(self.target), ..next });
         }

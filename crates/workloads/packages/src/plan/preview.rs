@@ -132,7 +132,20 @@ impl Installation {
         let changes = before.filter(|it| !it.is_uninstalled()).map(|it| self.changes(it)).unwrap_or_default();
         let destroys = self.destroys(before, actual);
         let loses = before.map(|before| self.losses(before, actual, now)).unwrap_or_default();
-        Preview { fits: missing.is_empty(), missing: sentences, changes, destroys, loses, ..self.needs() }
+        let (fits, warnings) = (missing.is_empty(), before.map(|it| self.kept(it)).unwrap_or_default());
+        Preview { fits, missing: sentences, changes, destroys, loses, warnings, ..self.needs() }
+    }
+
+    /// Names the options that keep their values although the package has a new default.
+    fn kept(&self, before: &Self) -> Vec<String> {
+        let (old, new) = (before.release(), self.release());
+        let (old_defaults, defaults) = (old.package.defaults(), new.package.defaults());
+        let describe = |name: &String| {
+            let (value, default) = (&new.options[name], &defaults[name]);
+            (*value == old.options[name] && value != default && *default != old_defaults[name])
+                .then(|| format!("{} keeps its {name} {value}; new installations get {default}", self.name))
+        };
+        new.plan.keep_options.iter().filter_map(describe).collect()
     }
 
     fn destroys(&self, before: Option<&Self>, actual: &Actual) -> Vec<String> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::plan::Error;
-use crate::plan::format::{Plan, PodType, Scalar};
+use crate::plan::format::{Plan, PodType, Scalar, Size};
 
 /// The names that templates see beside the options.
 const RESERVED: [&str; 8] = ["resource", "package", "generated", "secret", "pod", "pods", "count", "leader"];
@@ -95,7 +95,24 @@ impl Release {
     pub fn new(package: Package, given: Value) -> Result<Self, Error> {
         let given = if given.is_null() { serde_json::json!({}) } else { given };
         let options = package.options(&given)?;
-        Self::try_from(Stored { package, given, options })
+        let release = Self::try_from(Stored { package, given, options })?;
+        release.plan.sizes.iter().try_for_each(|size| release.check_size(size)).map_err(Error::Invalid)?;
+        Ok(release)
+    }
+
+    fn check_size(&self, Size { option, holds, plus }: &Size) -> Result<(), String> {
+        let value = |name: &String| {
+            let value = name.split('.').fold(&self.options, |value, key| &value[key]);
+            value.as_f64().ok_or_else(|| format!("plan.toml: sizes: there is no numeric option `{name}`"))
+        };
+        let values = holds.iter().map(value).collect::<Result<Vec<_>, _>>()?;
+        let (size, needed) = (value(option)?, values.iter().sum::<f64>() + f64::from(*plus));
+        if size >= needed {
+            return Ok(());
+        }
+        let parts = holds.iter().zip(values).map(|(name, value)| format!("{name}={value}"));
+        let parts = Vec::from_iter(parts.chain((*plus > 0).then(|| format!("{plus} more")))).join(" and ");
+        Err(format!("{option}={size} has no room for {parts}; set {option}={needed} or more"))
     }
 
     /// This release with the defaults for a new installation on so many machines.
@@ -111,11 +128,31 @@ impl Release {
         if given == self.given { Ok(self) } else { Self::new(self.package, given) }
     }
 
-    /// This release with the values that keep the behavior of `earlier`, for options that are new.
+    /// Refuses an update from `earlier` that old and new pods could not run side by side.
+    pub(crate) fn check_fixed(&self, earlier: &Self) -> Result<(), Error> {
+        let mut before = self.package.defaults();
+        crate::merge(&mut before, &earlier.options);
+        for (option, template) in &self.plan.fixed {
+            let value = |options| text("plan.toml: fixed", template, options).map_err(Error::Invalid);
+            if value(&before)? != value(&self.options)? {
+                return Err(Error::Invalid(format!(
+                    "{option} cannot change this way while the pods run; uninstall, which keeps the volumes, and install with the new value"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// This release with the values that keep the behavior of `earlier`, for options that are new or have a new default.
     pub(crate) fn following(self, earlier: &Self) -> Result<Self, Error> {
         let mut given = self.given.clone();
         for (name, value) in &self.plan.upgrade_defaults {
             if earlier.options.get(name).or_else(|| given.get(name)).is_none() {
+                given[name] = value.clone();
+            }
+        }
+        for name in self.plan.keep_options.iter().filter(|name| self.given.get(name).is_none()) {
+            if let Some(value) = earlier.options.get(name).filter(|value| **value != self.options[name]) {
                 given[name] = value.clone();
             }
         }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::plan::copies::{Data, Replication};
-use crate::plan::format::{HookKind, PodType};
+use crate::plan::format::{Generated, HookKind, PodType};
 use crate::plan::installation::Goal;
 use crate::plan::records::State;
 use crate::plan::{Installation, PodId};
@@ -27,8 +27,16 @@ impl<'de> Deserialize<'de> for Installation {
 impl Installation {
     /// Names a feature in use that earlier releases must not find in a record, and the cluster version that rules them out.
     pub fn newest_feature(&self) -> Option<(&'static str, u32)> {
-        if self.releases.values().any(|release| !release.plan.keep_options.is_empty()) {
-            return Some(("plans with `keep_options`", proffer_types::level::V0_6));
+        if self.releases.values().map(|release| &release.plan).any(|plan| {
+            !plan.keep_options.is_empty()
+                || !plan.fixed.is_empty()
+                || !plan.sizes.is_empty()
+                || plan.generate.values().any(|kind| *kind == Generated::Certificate)
+        }) {
+            return Some((
+                "plans with `keep_options`, `fixed`, `sizes` or a certificate",
+                proffer_types::level::V0_6,
+            ));
         }
         let mut types = self.releases.values().flat_map(|release| release.plan.pod.values());
         match types

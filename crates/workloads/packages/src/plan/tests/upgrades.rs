@@ -4,8 +4,9 @@ use serde_json::json;
 
 use super::cluster::Cluster;
 use super::copies::{CHECKED, PAIR};
-use super::{WEB, release};
-use crate::plan::Verb;
+use super::{WEB, package, release};
+use crate::plan::records::State;
+use crate::plan::{Actual, Installation, Release, Verb};
 
 fn pair(more: &str) -> Cluster {
     let plan =
@@ -91,6 +92,32 @@ fn a_new_option_keeps_the_earlier_behavior_unless_it_is_set() {
     assert_eq!(motto(json!({}), &earlier), "hello");
     earlier.options.as_object_mut().unwrap().remove("motto");
     assert_eq!([motto(json!({}), &earlier), motto(json!({"motto": "set"}), &earlier)], ["as before", "set"]);
+}
+
+#[test]
+fn a_kept_option_ignores_a_new_default_in_an_upgrade_and_a_reinstall() {
+    let files = json!(package(&format!("keep_options = ['motto']\n{PAIR}"))).to_string();
+    let files = files.replace("hello", "newer").replace("good", "better");
+    let newer = |given| Release::new(serde_json::from_str(&files).unwrap(), given).unwrap();
+    let install = |release, earlier| {
+        Installation::new(("log", "services"), release, earlier, [0; 32], (&Actual::default(), 0)).unwrap()
+    };
+    let old = install(release(PAIR, json!({})).unwrap(), None);
+    let uninstalled = Installation { state: State::Uninstalled, ..old.clone() };
+    let upgraded = old.update(newer(json!({})), false, 0).unwrap();
+    for (new, before) in [(&upgraded, &old), (&install(newer(json!({})), Some(&uninstalled)), &uninstalled)] {
+        let options = &new.release().options;
+        assert_eq!([&options["motto"], &options["flavor"]], ["hello", "better"]);
+        let warnings = new.preview(Some(before), &Actual::default(), 0).warnings;
+        assert_eq!(warnings, [r#"log keeps its motto "hello"; new installations get "newer""#]);
+        assert_eq!(new.newest_feature().unwrap().1, proffer_types::level::V0_6);
+    }
+    assert!(upgraded.preview(Some(&upgraded), &Actual::default(), 0).warnings.is_empty());
+    let chosen = old.update(newer(json!({"motto": "newer"})), false, 0).unwrap();
+    assert_eq!(chosen.release().options["motto"], "newer");
+    assert_eq!(install(newer(json!({})), None).release().options["motto"], "newer");
+    let typo = release(&format!("keep_options = ['moto']\n{PAIR}"), json!({})).unwrap_err();
+    assert!(typo.to_string().contains("no top-level option `moto`"), "{typo}");
 }
 
 #[test]
