@@ -6,6 +6,7 @@ use std::fmt;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use sha2::{Digest, Sha256};
 
 use crate::template::{Escape, render};
 use crate::{Error, Package};
@@ -31,6 +32,18 @@ pub struct Command {
     pub exec: Option<Exec>,
     /// It runs a task of its own.
     pub run: Option<Run>,
+    /// It changes options.
+    pub set: Option<Steps>,
+}
+
+/// Changes of options, each of which is deployed before the next one.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Steps {
+    /// Lists of `KEY=VALUE`. They see the options from before the first step.
+    pub steps: Vec<Vec<Word>>,
+    /// What the user has to confirm. Scripts then need `--yes`.
+    pub warning: Option<String>,
 }
 
 /// An argument of a sub-command. Templates see it as `args.NAME`.
@@ -104,6 +117,12 @@ pub struct Run {
     /// The number of ports.
     #[serde(default)]
     pub ports: u16,
+    /// Values of `--secret`.
+    #[serde(default)]
+    pub secrets: Vec<Word>,
+    /// Values of `--download`.
+    #[serde(default)]
+    pub downloads: Vec<Word>,
     /// The program and its arguments.
     pub argv: Vec<Word>,
 }
@@ -172,6 +191,32 @@ pub struct Requirement {
     /// Whether it is used only if it is installed already.
     #[serde(default)]
     pub optional: bool,
+    /// Set if its clients need credentials.
+    pub account: Option<Account>,
+}
+
+/// How a package gets credentials from one that it requires.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Account {
+    /// A sub-command of the required package, which takes the account's name and prints its credentials.
+    pub command: Vec<String>,
+    /// The option with that name. If it is empty, it gets one that derives from the installation's role.
+    pub name: String,
+    /// The option that gets the name of a secret with the credentials.
+    pub secret: String,
+}
+
+impl Account {
+    /// The account's name for the installation with this role. Teams that share a provider must not share an account.
+    pub fn name_for(&self, options: &Value, role: &str) -> String {
+        let derived = || {
+            let name = role.to_lowercase().replace('/', "--").replace(['.', '_'], "-");
+            let hash = u32::from_be_bytes(*Sha256::digest(role).first_chunk().expect("it has 32 bytes"));
+            if name.replace("--", "/") == role { name } else { format!("{name}-{hash:08x}") }
+        };
+        at(options, &self.name).as_str().filter(|it| !it.is_empty()).map_or_else(derived, str::to_owned)
+    }
 }
 
 impl Requirement {
@@ -312,11 +357,11 @@ impl Command {
         let names: Vec<&str> = self.args.iter().map(|arg| arg.name.as_str()).chain(GLOBAL_FLAGS).collect();
         let positional: Vec<&Argument> = self.args.iter().filter(|arg| !arg.flag).collect();
         let verbs = ["list", "add", "start", "stop", "restart", "replace", "promote", "remove"];
-        let actions = [self.pod.is_some(), self.exec.is_some(), self.run.is_some()];
+        let actions = [self.pod.is_some(), self.exec.is_some(), self.run.is_some(), self.set.is_some()];
         let problems = [
             (
                 actions.iter().filter(|given| **given).count() != 1,
-                "needs exactly one of `pod`, `exec` and `run`",
+                "needs exactly one of `pod`, `exec`, `run` and `set`",
             ),
             (
                 self.name.split(' ').count() > 2
@@ -341,6 +386,14 @@ impl Command {
                     .as_ref()
                     .is_some_and(|pod| !verbs.contains(&pod.verb.as_str()) || !self.args.is_empty()),
                 "`pod` takes no `args`, and one of the verbs list, add, start, stop, restart, replace and remove",
+            ),
+            (
+                self.set.is_some()
+                    && self.args.iter().any(|arg| {
+                        matches!(arg.kind, Kind::File | Kind::Rest)
+                            || ["yes", "dry-run", "timeout"].contains(&&*arg.name)
+                    }),
+                "`set` takes no `file` or `rest`, and has the flags yes, dry-run and timeout already",
             ),
         ];
         problems.into_iter().find_map(|(found, problem)| found.then_some(problem))
@@ -379,6 +432,16 @@ mod tests {
     }
 
     #[test]
+    fn teams_get_distinct_accounts() {
+        let account = Account { command: Vec::new(), name: "bucket".into(), secret: "secret".into() };
+        let name = |bucket: &str, role| account.name_for(&json!({"bucket": bucket}), role);
+        assert_eq!([name("", "eng/flink"), name("own", "eng/flink")], ["eng--flink", "own"]);
+        let names =
+            ["a-b/flink", "a_b/flink", "A-b/flink", "a/b/flink", "a--b/flink"].map(|role| name("", role));
+        assert_eq!(std::collections::BTreeSet::from_iter(&names).len(), names.len(), "{names:?}");
+    }
+
+    #[test]
     fn commands_that_cannot_be_parsed_are_refused() {
         let exec = "help = ''\nexec = { pod = 'a', argv = [] }";
         for (text, cause) in [
@@ -397,6 +460,10 @@ mod tests {
                 "only the last",
             ),
             ("name = 'a'\nhelp = ''\npod = { type = 'a', verb = 'x' }".to_owned(), "one of the verbs"),
+            (
+                "name = 'a'\nhelp = ''\nset.steps = []\nargs = [{ name = 'yes', help = '' }]".to_owned(),
+                "has the flags",
+            ),
         ] {
             let error =
                 package(&[(COMMANDS, &format!("[[command]]\n{text}"))]).unwrap().commands().unwrap_err();

@@ -91,14 +91,29 @@ pub(super) async fn update(
         confirm_losses(&preview.loses)?;
     }
     api::call::<Detail>(cluster, request(false)).await?;
-    let detail = wait::settled(cluster, name, args.wait).await.map_err(|failure| match failure.code {
+    let detail = deployed(cluster, name, args.wait).await?;
+    render::warn_once(&detail.warnings, &mut preview.warnings);
+    report(name, &detail, out)
+}
+
+/// Waits until a change is deployed or rolled back.
+pub(super) async fn deployed(cluster: &Cluster, name: &str, wait: WaitArgs) -> Result<Detail, Failure> {
+    let detail = wait::settled(cluster, name, wait).await.map_err(|failure| match failure.code {
         Code::Failed => {
             let next = format!("{}\n  `proffer package rollback {name}` undoes the change", failure.next);
             failure.next(next)
         }
         _ => failure,
     })?;
-    render::warn_once(&detail.warnings, &mut preview.warnings);
+    let logs =
+        detail.rolled_back.as_ref().and_then(|why| why.split_once("`proffer logs ")?.1.split_once('`'));
+    if let Some((task, _)) = logs {
+        Box::pin(wait::show_errors(cluster, &detail, task)).await;
+    }
+    Ok(detail)
+}
+
+pub(super) fn report(name: &str, detail: &Detail, out: &Out) -> Result<(), Failure> {
     if let Some(why) = &detail.rolled_back {
         return Err(Failure::new(
             Code::Failed,
@@ -108,7 +123,7 @@ pub(super) async fn update(
     }
     let summary = &detail.summary;
     let done = format!("{name} runs {} {}, revision {}", summary.package, summary.version, summary.revision);
-    out.said(&render::Shown::of(&detail), &clean(&done))
+    out.said(&render::Shown::of(detail), &clean(&done))
 }
 
 pub(super) async fn uninstall(

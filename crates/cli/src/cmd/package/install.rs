@@ -8,7 +8,7 @@ use proffer_types::resources::milli;
 use serde_json::{Value, json};
 
 use super::change::{confirm, fits};
-use super::{check_client_files, find, given, installed, invalid, repository, viewer, wait};
+use super::{account, check_client_files, find, given, installed, invalid, repository, viewer, wait};
 use crate::args::package::InstallArgs;
 use crate::args::service::{ChangeArgs, WaitArgs};
 use crate::cmd::Cluster;
@@ -95,8 +95,13 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
         options: given.clone(),
         replace_options: true,
     };
+    // Its pods may depend on whether it has addresses, which are known only later.
+    let mut expected = own.clone();
+    for (required, provider) in requires.iter().zip(&providers) {
+        own.package.set(&mut expected.options, &required.assignment(&options, &[format!("{provider}:1")]))?;
+    }
     let mut previews: Vec<Preview> = Vec::new();
-    for install in missing.iter().chain([&own]) {
+    for install in missing.iter().chain([&expected]) {
         let preview: Preview = api::call(cluster, post(install, true)).await?;
         render::warn(&preview.warnings);
         if !out.is_quiet() {
@@ -129,6 +134,12 @@ pub(super) async fn install(cluster: &Cluster, args: InstallArgs, out: &Out) -> 
     for (required, provider) in requires.into_iter().zip(&providers) {
         let detail = wait::settled(cluster, provider, args.change.wait).await?;
         own.package.set(&mut given, &required.assignment(&options, &addresses(&detail, required)?))?;
+        if let Some(it) = &required.account {
+            let name = it.name_for(&options, &role);
+            let secret = Box::pin(account::create(cluster, &detail, it, (&name, &role))).await?;
+            own.package.set(&mut given, &format!("{}={name}", it.name))?;
+            own.package.set(&mut given, &format!("{}={secret}", it.secret))?;
+        }
     }
     if let Some(it) = admitted {
         Box::pin(viewer::admit(cluster, &own.package, it, &mut given, &role)).await?;

@@ -15,8 +15,8 @@ use tokio::net::TcpStream;
 
 use super::task::{self, AWAIT_FILE, Target};
 use super::upload::{Local, local, upload};
-use super::{find, invalid, pods, request, wait};
-use crate::args::package::{PodArgs, installation, word};
+use super::{find, invalid, pods, request, steps, wait};
+use crate::args::package::{ChangeArgs, PodArgs, installation, word};
 use crate::args::{Cli, ExecArgs, Format, ProgramArgs};
 use crate::cmd::Cluster;
 use crate::cmd::interactive::exec::exec;
@@ -52,6 +52,9 @@ pub(crate) fn definition(name: &str, package: &Package) -> Result<clap::Command,
         let mut leaf = clap::Command::new(last.to_owned()).args(command.args.iter().map(argument));
         if command.pod.as_ref().is_some_and(|pod| pod.verb != "list") {
             leaf = PodArgs::augment_args(leaf);
+        }
+        if command.set.is_some() {
+            leaf = ChangeArgs::augment_args(leaf);
         }
         leaf = leaf.about(clean(&command.help));
         root = match parent {
@@ -171,33 +174,32 @@ pub(super) async fn perform(
         }
         return Ok(0);
     }
-    if detail.context.is_null() {
-        let what =
-            format!("this needs permission to launch tasks in the role {}", clean(&detail.summary.role));
-        return Err(Failure::new(Code::Denied, what));
-    }
-    let detail = &match &command.exec {
-        Some(exec) => wait::ready_pod(cluster, detail.clone(), &exec.pod).await?,
-        None => detail.clone(),
-    };
-    let mut call = Call {
-        name: task::unique(&format!("{name}-{}", command.name.replace(' ', "-"))),
-        context: detail.context.clone(),
-        files: Vec::new(),
-        rest: Vec::new(),
-    };
-    merge(&mut call.context, &json!({"json": out.format() != Format::Table, "args": {}}));
-    for pod in &detail.pods {
-        let count = &mut call.context["ready_count"][&pod.kind];
-        *count = json!(count.as_u64().unwrap_or(0) + u64::from(wait::serves(pod)));
-    }
-    command.args.iter().for_each(|argument| call.add(argument, matches));
-    match (&command.exec, &command.run) {
-        (Some(exec), _) => call.in_pod(cluster, detail, exec).await,
-        (_, run) => {
+    let (call, detail) = Call::new(cluster, detail, parsed, out.format() != Format::Table).await?;
+    let detail = &detail;
+    match (&command.exec, &command.set, &command.run) {
+        (Some(exec), ..) => call.in_pod(cluster, detail, exec).await,
+        (_, Some(set), _) => {
+            let args = ChangeArgs::from_arg_matches(matches).map_err(invalid)?;
+            Box::pin(steps::perform(cluster, detail, (set, &call.context), args, out)).await.map(|()| 0)
+        }
+        (.., run) => {
             Box::pin(call.in_task(cluster, detail, run.as_ref().expect("a command has one action"), out))
                 .await
         }
+    }
+}
+
+/// Runs a sub-command in a pod, and returns what it prints.
+pub(super) async fn output(cluster: &Cluster, detail: &Detail, parsed: &Parsed) -> Result<String, Failure> {
+    let what = format!("`proffer {} {}`", clean(&detail.summary.name), clean(parsed.name()));
+    let spec =
+        parsed.command.exec.as_ref().ok_or_else(|| invalid(format!("{what} must be an `exec` command")))?;
+    let (mut call, detail) = Call::new(cluster, detail, parsed, false).await?;
+    let (task, command) = call.choose_pod(&detail, spec)?;
+    let target = ids::task(cluster, &task, ids::Use::Change).await?;
+    match task::output(cluster, &target, &Vec::from_iter(command.iter().map(String::as_str))).await? {
+        (true, text) => Ok(text),
+        (false, why) => Err(Failure::new(Code::Failed, format!("{what} has failed: {}", clean(&why)))),
     }
 }
 
@@ -212,6 +214,37 @@ struct Call {
 }
 
 impl Call {
+    /// Also returns the installation as it is once the command can run.
+    async fn new(
+        cluster: &Cluster,
+        detail: &Detail,
+        Parsed { command, matches }: &Parsed,
+        json: bool,
+    ) -> Result<(Self, Detail), Failure> {
+        if detail.context.is_null() {
+            let what =
+                format!("this needs permission to launch tasks in the role {}", clean(&detail.summary.role));
+            return Err(Failure::new(Code::Denied, what));
+        }
+        let detail = match &command.exec {
+            Some(exec) => wait::ready_pod(cluster, detail.clone(), &exec.pod).await?,
+            None => detail.clone(),
+        };
+        let mut call = Call {
+            name: task::unique(&format!("{}-{}", detail.summary.name, command.name.replace(' ', "-"))),
+            context: detail.context.clone(),
+            files: Vec::new(),
+            rest: Vec::new(),
+        };
+        merge(&mut call.context, &json!({"json": json, "args": {}}));
+        for pod in &detail.pods {
+            let count = &mut call.context["ready_count"][&pod.kind];
+            *count = json!(count.as_u64().unwrap_or(0) + u64::from(wait::serves(pod)));
+        }
+        command.args.iter().for_each(|argument| call.add(argument, matches));
+        Ok((call, detail))
+    }
+
     fn dir(&self) -> String {
         format!("/tmp/{}", self.name)
     }
@@ -230,7 +263,8 @@ impl Call {
         };
     }
 
-    async fn in_pod(mut self, cluster: &Cluster, detail: &Detail, spec: &Exec) -> Result<u8, Failure> {
+    /// The task to run in, and the program with its arguments.
+    fn choose_pod(&mut self, detail: &Detail, spec: &Exec) -> Result<(TaskName, Vec<String>), Failure> {
         let ready = detail.pods.iter().filter(|pod| pod.kind == spec.pod && wait::serves(pod));
         let chosen = ready
             .min_by_key(|pod| (!pod.leads, pod.waiting.is_some(), pod.index))
@@ -239,7 +273,11 @@ impl Call {
         let mut pods = self.context["pods"][&spec.pod].as_array().into_iter().flatten();
         self.context["pod"] = pods.find(|other| other["index"] == pod.index).cloned().unwrap_or_default();
         let command = [words(&spec.argv, &self.context)?, self.rest.clone()].concat();
-        let task = TaskName { framework: Some(detail.framework.clone()), task };
+        Ok((TaskName { framework: Some(detail.framework.clone()), task }, command))
+    }
+
+    async fn in_pod(mut self, cluster: &Cluster, detail: &Detail, spec: &Exec) -> Result<u8, Failure> {
+        let (task, command) = self.choose_pod(detail, spec)?;
         let target = ids::task(cluster, &task, ids::Use::Change).await?;
         let result = async {
             for (file, path) in &self.files {
@@ -282,6 +320,9 @@ impl Call {
             self.context["package"]["network"].as_str().map(|network| format!("--network={network}")),
         );
         flags.extend((spec.ports > 0).then(|| format!("--ports={}", spec.ports)));
+        for (flag, values) in [("secret", &spec.secrets), ("download", &spec.downloads)] {
+            flags.extend(words(values, &self.context)?.iter().map(|value| format!("--{flag}={value}")));
+        }
         flags.push("--".into());
         flags.extend(
             self.files

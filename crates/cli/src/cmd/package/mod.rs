@@ -1,11 +1,13 @@
 //! `proffer package`, and the sub-commands of installed packages.
 
+mod account;
 mod change;
 pub(crate) mod check;
 mod install;
 pub(crate) mod installed;
 mod pods;
 pub(crate) mod repository;
+mod steps;
 mod task;
 mod upload;
 mod viewer;

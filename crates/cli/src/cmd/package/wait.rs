@@ -2,11 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use proffer_client::{LogRequest, LogStream};
 use proffer_packages::plan::records::{Detail, Pod, PodState};
+use proffer_types::FrameworkId;
 
 use super::find;
 use crate::args::package::WaitArgs;
 use crate::cmd::Cluster;
+use crate::cmd::logs::tail;
+use crate::cmd::service::logs::task_id;
 use crate::fail::{Code, Failure};
 use crate::render::tell;
 use crate::render::text::clean;
@@ -18,6 +22,8 @@ const FAILURES_MAX: u32 = 3;
 const UNDECIDED: Duration = Duration::from_secs(10);
 /// How long a sub-command waits for a pod. A JVM on a busy node can take a minute to restart.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
+const OUTPUT_LINES: usize = 10;
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until a pod of this type is ready, unless none is meant to run.
 pub(super) async fn ready_pod(cluster: &Cluster, detail: Detail, kind: &str) -> Result<Detail, Failure> {
@@ -70,7 +76,8 @@ pub(super) async fn until(
     loop {
         let waiting = match find(cluster, name).await {
             Ok(Some(detail)) if !is_done(&detail) => {
-                check_failures(name, first.get_or_insert_with(|| detail.clone()), &detail)?;
+                let first = first.get_or_insert_with(|| detail.clone());
+                Box::pin(check_failures(cluster, name, first, &detail)).await?;
                 undecided = undecided.filter(|_| detail.summary.needs_decision);
                 if detail.summary.needs_decision
                     && undecided.get_or_insert_with(Instant::now).elapsed() > UNDECIDED
@@ -103,7 +110,7 @@ pub(super) async fn until(
 }
 
 /// Failures from before the wait, when `first` was read, do not count: the change may be their fix.
-fn check_failures(name: &str, first: &Detail, now: &Detail) -> Result<(), Failure> {
+async fn check_failures(cluster: &Cluster, name: &str, first: &Detail, now: &Detail) -> Result<(), Failure> {
     let before = |name: &str| first.pods.iter().find(|pod| pod.name == name).map_or(0, |pod| pod.failures);
     let pulls =
         |name: &str| first.pods.iter().find(|pod| pod.name == name).map_or(0, |pod| pod.pull_failures);
@@ -123,6 +130,9 @@ fn check_failures(name: &str, first: &Detail, now: &Detail) -> Result<(), Failur
     else {
         return Ok(());
     };
+    if let (Some(task), None) = (&pod.last_task, &pod.task) {
+        show_errors(cluster, now, task).await;
+    }
     let what = format!(
         "{} of {name} keeps failing: {}",
         pod.name,
@@ -131,4 +141,21 @@ fn check_failures(name: &str, first: &Detail, now: &Detail) -> Result<(), Failur
     let logs = pod.last_task.iter().map(|task| format!("`proffer logs {}` shows its output; ", clean(task)));
     Err(Failure::new(Code::Failed, clean(&what))
         .next(format!("{}it is retried in the background", logs.collect::<String>())))
+}
+
+/// Prints the end of a failed task's standard error, because only the program knows why it exits.
+pub(super) async fn show_errors(cluster: &Cluster, detail: &Detail, task: &str) -> Option<()> {
+    let request = LogRequest {
+        framework: FrameworkId::parse(&detail.framework).ok()?.1,
+        task: task_id(task).ok()?,
+        stream: LogStream::Stderr,
+        offset: 0,
+        follow: false,
+        patience: Duration::ZERO,
+    };
+    let output = tokio::time::timeout(OUTPUT_TIMEOUT, tail(cluster, &request, OUTPUT_LINES)).await;
+    for line in String::from_utf8_lossy(&output.ok()?.ok()?.0).lines() {
+        tell!("[stderr] {:.1000}", clean(line));
+    }
+    Some(())
 }
