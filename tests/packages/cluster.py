@@ -64,7 +64,7 @@ class Cluster:
         # Below the ports of tasks, and apart from other runs of these tests.
         port = random.randrange(12_000, 19_000, 100)
         flags = [f"--masters={masters}", f"--agents={agents}", f"--port={port}", f"--dir={self.dir}/cluster"]
-        flags += ["--secure", "--containerizer=linux", *(f"--agent-flag={flag}" for flag in (AGENT_FLAG, *agent_flags))]
+        flags += ["--secure", "--containerizer=linux", *(f"--agent-flag={flag}" for flag in (AGENT_FLAG, *agent_flags) if flag)]
         self.dev = subprocess.Popen([PROFFER, "dev", *flags], stdout=subprocess.PIPE, text=True)
         self.exposed: set[str] = set()
         self.ended = threading.Event()
@@ -168,6 +168,18 @@ class Cluster:
             yield
         finally:
             os.kill(pid, signal.SIGCONT)
+
+    @contextmanager
+    def power_cut(self, host: str) -> Iterator[None]:
+        """Suspends an agent and kills its tasks. Unlike in a real one, the page cache survives."""
+        print(f"{time.monotonic() - self.started:5.0f}s power cut of {host}")
+        with self.silence(host):
+            for process in Path("/proc").glob("[0-9]*"):
+                with suppress(OSError):
+                    mounts = (process / "mountinfo").read_text().splitlines()
+                    if any(f"{self.dir.name}/cluster/{host}/" in mount and " /mnt/proffer/sandbox " in mount for mount in mounts):
+                        os.kill(int(process.name), signal.SIGKILL)
+            yield
 
     def uninstall(self, *names: str) -> None:
         """Checks that only volumes are kept, and that --delete-data leaves nothing."""

@@ -1,11 +1,11 @@
 """The manual's examples for Kafka and Spark run as printed."""
 
-import base64
 import os
 import subprocess
 from pathlib import Path
 
 from cluster import PROFFER, Cluster
+from java_jobs import SPARK, build
 
 MANUAL = (Path(__file__).parents[2] / "docs/packages.md").read_text("utf-8")
 JOB = """
@@ -25,8 +25,7 @@ with Cluster() as cluster:
     cluster.uninstall("kafka")
 
     (cluster.dir / "job.py").write_text(JOB)
-    jar = cluster.run("run", "--image=spark:4.3.0-java17", "--no-entrypoint", "--", "base64", "/opt/spark/examples/main.jar")
-    (cluster.dir / "job.jar").write_bytes(base64.b64decode(jar))
+    build(cluster.dir / "job.jar", "Main", SPARK)
     printed = example("Spark")
     assert "\n2026-01-01 5050\n" in printed and printed.endswith("\nsum 5050\n"), printed
     cluster.uninstall("spark")

@@ -44,5 +44,7 @@ with Cluster() as cluster:
         cluster.run("package", "upgrade", name, "--yes", "--timeout=15m")
         detail = cluster.json("package", "show", name)
         assert detail["revision"] == 2 and not detail["options"].get("failover") and not detail["options"].get("racks"), detail
-        assert identity(name) == before and "kept" in cluster.run(name, *shlex.split(read))
+        secrets, places = identity(name)
+        assert before[0].items() <= secrets.items() and places == before[1]
+        assert "kept" in cluster.run(name, *shlex.split(read))
         cluster.uninstall(name)

@@ -1,6 +1,10 @@
 """A Spark job gives the right result although the master and a worker are killed, and returns its own exit code."""
 
 import subprocess
+import threading
+import zipfile
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 from backups import back_up, restore
 from cluster import PROFFER, Cluster
@@ -34,6 +38,12 @@ with Cluster() as cluster:
 
     # The image's user has no home, where downloads go by default.
     job.write_text("import pyspark; print(pyspark.SparkContext().getConf().get('spark.jars'))")
-    library = ("--conf=spark.jars.packages=org.example:main:1", "--conf=spark.jars.ivySettings=/opt/spark/examples/ivy.xml")
-    assert "org.example_main-1.jar" in cluster.run("spark", "submit", *library, str(job))
+    repository = cluster.dir / "repository"
+    (repository / "org/example/main/1").mkdir(parents=True)
+    zipfile.ZipFile(repository / "org/example/main/1/main-1.jar", "w").close()
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=repository)) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        library = ("--conf=spark.jars.packages=org.example:main:1", f"--conf=spark.jars.repositories=http://127.0.0.1:{server.server_port}")
+        assert "org.example_main-1.jar" in cluster.run("spark", "submit", *library, str(job))
+        server.shutdown()
     cluster.uninstall("spark")

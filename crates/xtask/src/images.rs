@@ -16,7 +16,7 @@ const BUILD_LIMIT: Duration = Duration::from_secs(30 * 60);
 const START_LIMIT: Duration = Duration::from_secs(30);
 const RECIPES: &str = "tests/packages/images";
 /// The tests that use recipes with other names, and those recipes.
-const SHARED: [(&str, &[&str]); 11] = [
+const SHARED: [(&str, &[&str]); 18] = [
     ("crime-demo", &["influxdb", "kafka", "redis", "spark"]),
     ("crime-demo-stores", &["cassandra", "hdfs", "influxdb", "kafka", "spark"]),
     ("hadoop", &["hdfs"]),
@@ -24,7 +24,17 @@ const SHARED: [(&str, &[&str]); 11] = [
     ("kafka-controllers", &["kafka"]),
     ("kafka-machines", &["kafka"]),
     ("cassandra-upkeep", &["cassandra"]),
-    ("released", &["cassandra", "hdfs", "kafka", "postgresql", "redis"]),
+    (
+        "released",
+        &["cassandra", "flink", "hdfs", "kafka", "postgresql-15", "redis", "seaweedfs", "zookeeper"],
+    ),
+    ("postgresql", &["postgresql-15"]),
+    ("spark-s3", &["postgresql", "seaweedfs", "spark"]),
+    ("kafka-auth", &["kafka"]),
+    ("cassandra-auth", &["cassandra"]),
+    ("seaweedfs", &["postgresql"]),
+    ("flink", &["seaweedfs", "zookeeper"]),
+    ("flink-machines", &["flink", "postgresql", "seaweedfs", "zookeeper"]),
     ("kafka-network", &["kafka"]),
     ("manual", &["kafka", "spark"]),
     ("storm", &["jdk", "kafka", "zookeeper"]),

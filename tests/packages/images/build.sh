@@ -3,14 +3,16 @@
 #
 # A test image has the programs, paths, user and variables of the official image's Dockerfile. It is built from Debian,
 # conda-forge, Maven Central and PyPI.
-# A recipe calls `debian` once, may add files below $root, and ends with `finish`.
+# A recipe calls `debian` or `busybox` once, may add files below $root, and ends with `finish`.
 set -eu
 name=$1 dir=$2
 here=$(cd "$(dirname "$0")" && pwd)
 image=$dir/layout:$name
 root=$dir/$name.root
 path=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+# Debian's Java has a compiler, so it stands for a JDK.
 JAVA=openjdk-17-jre-headless,python3
+PROCPS='free kill pgrep pidwait pkill pmap ps pwdx top uptime vmstat w watch'
 
 # bootstrap PACKAGE,… [FLAG…]: a Debian system as DIR/base.tar. The flags are those of mmdebstrap.
 bootstrap() {
@@ -82,6 +84,12 @@ maven() {
         -DincludeScope=runtime -DoutputDirectory="$into"
 }
 
+# artifact DIR GROUP:ARTIFACT:VERSION[:TYPE:CLASSIFIER]: one file, without its dependencies.
+artifact() {
+    mvn --batch-mode --quiet -Dmaven.repo.local="$dir/maven" org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy \
+        -Dartifact="$2" -DoutputDirectory="$root$1"
+}
+
 # conda DIR FLAG_OR_PACKAGE…: an environment from conda-forge, for versions that Debian lacks.
 conda() {
     if ! command -v micromamba > /dev/null; then
@@ -94,14 +102,35 @@ conda() {
         --always-copy --prefix "$root$prefix" --relocate-prefix "$prefix" "$@"
 }
 
-# java21: as /opt/java/openjdk, and first in PATH. It needs libstdc++6 in the base layer.
-java21() {
-    conda /from --no-deps openjdk=21
+# temurin jre|jdk VERSION: as /opt/java/openjdk, and first in PATH. It needs libstdc++6 in the base layer.
+temurin() {
+    jdk=$dir/jdk-$2/lib/jvm
+    [ -d "$jdk" ] || { conda /from --no-deps "openjdk=$2" && mv "$root/from" "$dir/jdk-$2"; }
     mkdir -p "$root/opt/java"
-    rm -r "$root/from/lib/jvm/jmods" "$root/from/lib/jvm/lib/src.zip"
-    mv "$root/from/lib/jvm" "$root/opt/java/openjdk"
-    rm -r "${root:?}/from"
+    tools='jdk\.(compiler|javadoc|jdeps|jlink|jpackage|jshell|jartool|jcmd|jconsole|jdi|jstatd|editpad|hotspot\.agent|attach)'
+    modules=$(ls "$jdk/jmods" | sed 's/\.jmod$//' | if [ "$1" = jre ]; then grep -vxE "$tools"; else cat; fi | paste -sd ,)
+    "$jdk/bin/jlink" --add-modules "$modules" --no-man-pages --no-header-files --output "$root/opt/java/openjdk"
     path=/opt/java/openjdk/bin:$path
+}
+
+# busybox: BusyBox alone, as in images without a distribution.
+busybox() {
+    [ -d "$dir/layout" ] || umoci init --layout "$dir/layout"
+    umoci new --image "$image"
+    mkdir -p "$root/bin" "$root/etc" "$root/from"
+    install -d -m 1777 "$root/tmp"
+    (cd "$root/from" && apt-get -qq -o APT::Sandbox::User=root download busybox-static && dpkg-deb --extract ./*.deb .)
+    find "$root/from" -path '*/bin/busybox' -exec cp {} "$root/bin" \;
+    "$root/bin/busybox" --install "$root/bin"
+    rm -r "${root:?}/from"
+    echo 'root:x:0:0::/root:/bin/sh' > "$root/etc/passwd"
+    echo 'root:x:0:' > "$root/etc/group"
+}
+
+# without PROGRAM…: hides programs of the base layer that the official image lacks.
+without() {
+    mkdir -p "$root/usr/bin"
+    for program; do : > "$root/usr/bin/.wh.$program"; done
 }
 
 # script PATH: an executable from standard input.

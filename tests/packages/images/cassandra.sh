@@ -1,5 +1,6 @@
 # Image: library/cassandra:5.0
-debian $JAVA
+debian libstdc++6,python3
+temurin jre 17
 account cassandra 999 /home/cassandra /var/lib/cassandra /var/log/cassandra /etc/cassandra
 maven /opt/cassandra/lib org.apache.cassandra:cassandra-all:5.0.9
 pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$root/opt/cassandra/pylib" \

@@ -8,8 +8,7 @@ maven $share/common/lib $(printf 'org.apache.hadoop:hadoop-%s:3.5.0 ' common hdf
 mkdir "$root$share/mapreduce"
 mv "$root$share/common/lib"/hadoop-mapreduce-*.jar "$root$share/mapreduce"
 # The examples of later versions were not available from Maven Central.
-mvn --batch-mode --quiet -Dmaven.repo.local="$dir/maven" org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy \
-    -Dartifact=org.apache.hadoop:hadoop-mapreduce-examples:3.3.6 -DoutputDirectory="$root$share/mapreduce"
+artifact $share/mapreduce org.apache.hadoop:hadoop-mapreduce-examples:3.3.6
 # The Maven artifacts have no launchers, and those of HDFS no web pages.
 for daemon in hdfs journal datanode static; do
     mkdir -p "$root$share/hdfs/webapps/$daemon"

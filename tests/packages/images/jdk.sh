@@ -1,4 +1,4 @@
 # Image: library/eclipse-temurin:21-jdk
-debian busybox,libstdc++6
-java21
+debian libstdc++6
+temurin jdk 21
 finish --config.env JAVA_HOME=/opt/java/openjdk

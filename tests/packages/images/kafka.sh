@@ -3,10 +3,13 @@ debian busybox,libstdc++6
 account appuser 1000 /home/appuser /home/appuser /opt/kafka /etc/kafka /var/lib/kafka /var/lib/kafka/data
 # The official image is Alpine with bash: it has BusyBox's utilities, and no Python.
 mkdir -p "$root/usr/local/bin"
-for utility in awk cut date find grep head mktemp paste sed seq sleep sort tail timeout tr uniq wc xargs; do
-    ln -s /bin/busybox "$root/usr/local/bin/$utility"
+(mkdir "$root/from" && cd "$root/from" && apt-get -qq -o APT::Sandbox::User=root download busybox && dpkg-deb --extract ./*.deb .)
+for utility in $("$(find "$root/from" -path '*/bin/busybox')" --list); do
+    case " $PROCPS busybox " in *" $utility "*) ;; *) ln -s /bin/busybox "$root/usr/local/bin/$utility" ;; esac
 done
-java21
+rm -r "${root:?}/from"
+without perl
+temurin jre 21
 maven /opt/kafka/libs org.apache.kafka:kafka_2.13:4.4.0 org.apache.kafka:kafka-tools:4.4.0 \
     org.apache.logging.log4j:log4j-core:2.25.3 org.apache.logging.log4j:log4j-slf4j-impl:2.25.3
 # The Maven artifacts have no launchers. Like the real one, this starts a JMX agent unless KAFKA_JMX_OPTS has other flags.

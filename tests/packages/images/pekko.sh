@@ -1,3 +1,4 @@
 # Image: library/eclipse-temurin:17-jre
-debian $JAVA
-finish
+debian libstdc++6
+temurin jre 17
+finish --config.env JAVA_HOME=/opt/java/openjdk

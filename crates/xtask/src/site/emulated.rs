@@ -56,7 +56,7 @@ pub(super) fn run(options: &Options, only: Option<&str>) -> Result<bool> {
     if let Some(architecture) = &options.single {
         command.args(["--single", architecture]);
     } else {
-        drop(crate::images::Registry::start(&["postgresql".into()], 0)?);
+        drop(crate::images::Registry::start(&["postgresql-15".into()], 0)?);
         command.arg("--images").arg(workspace::scratch("images/storage")?);
     }
     if let Some(package) = &options.earlier {

@@ -54,6 +54,9 @@ pub(crate) struct Args {
     /// Instead, test the catalog's packages with their real software, one at a time: all, or those named.
     #[arg(long, num_args = 0.., value_name = "NAME", conflicts_with_all = ["long", "seeds", "planted", "package"])]
     packages: Option<Vec<String>>,
+    /// With --packages: pull the official images from Docker Hub and Quay, instead of building test images.
+    #[arg(long, requires = "packages")]
+    official: bool,
     /// Only the tests whose name contains one of these.
     #[arg(last = true, value_name = "NAME", conflicts_with_all = ["long", "seeds", "planted", "packages"])]
     names: Vec<String>,
@@ -89,7 +92,7 @@ impl Args {
 /// Runs everything; whether nothing failed. `report` has what ran before. With `strict`, unexpected skips are failures.
 pub(crate) fn run(args: &Args, mut report: Report, strict: bool) -> Result<bool> {
     if let Some(names) = &args.packages {
-        return packages::run(names, report);
+        return packages::run(names, args.official, report);
     }
     let expected = strict.then(skips::Expected::read).transpose()?;
     let parts = args.parts()?;
