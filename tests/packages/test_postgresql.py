@@ -1,4 +1,4 @@
-"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, collation, moves, restore, upgrade, nightly or full."""
+"""PostgreSQL keeps every committed row. Further arguments select parts: failover, absence, alone, updates, collation, moves, restore, upgrade, major, nightly or full."""
 
 import json
 import os
@@ -204,7 +204,7 @@ def alone(cluster: Cluster) -> None:
     url = cluster.json(db.name, "user", "create", "shop")["url"]
 
     def as_app(statement: str) -> subprocess.CompletedProcess[str]:
-        return cluster.call("run", "--image=postgres:15", "--no-entrypoint", "--", "psql", url, "-qAtc", statement)
+        return cluster.call("run", "--image=postgres:18", "--no-entrypoint", "--", "psql", url, "-qAtc", statement)
 
     print("Either server continues alone, under one name.")
     assert as_app("create table orders (); select current_setting('is_superuser')").stdout == "off\n"
@@ -225,10 +225,11 @@ def alone(cluster: Cluster) -> None:
     task, ports = db.task(primary), cluster.addresses(db.name, "sql")
     psql = ("exec", task, "--", "psql", "-c")
     daemon = json.loads((cluster.dir / "cluster/cluster.json").read_text())["services"][0]["pid"]
-    receiver = ("exec", db.task(standby), "--", "pkill", "-f", "postgres: walreceiver")
+    pid = db.shell(standby, "psql -Atc 'select pid from pg_stat_wal_receiver'").strip()
+    receiver = ("exec", db.task(standby), "--", "sh", "-c", f'kill "$0" {pid}')
     os.kill(daemon, signal.SIGSTOP)
     try:
-        cluster.run(*receiver, "--signal=STOP")
+        cluster.run(*receiver, "-STOP")
         until("a refusal", lambda: "pg_hba.conf" in as_app("select").stderr)
         # The fence's own query fails meanwhile.
         rename = "set synchronous_commit = local; set allow_system_table_mods = on; alter view pg_stat_replication rename to hidden"
@@ -237,7 +238,7 @@ def alone(cluster: Cluster) -> None:
         assert "accepting clients again" not in cluster.call("logs", task).stderr.rpartition("refusing clients")[2]
         cluster.run(*psql, "set synchronous_commit = local; create table unreplicated ()")
         cluster.call("exec", task, "--", "sh", "-c", "kill -9 -1")
-        cluster.run(*receiver, "--signal=CONT")
+        cluster.run(*receiver, "-CONT")
     finally:
         os.kill(daemon, signal.SIGCONT)
     until("the report", lambda: "/diverged" in cluster.call("package", "show", db.name).stdout)
@@ -290,7 +291,7 @@ def updates(cluster: Cluster) -> None:
         assert db.task("server-0") == task
     # The test registry lacks this image, so the command may report the failed pull before the rollback.
     assert cluster.call("package", "upgrade", db.name, "--keep-version", "--force", "--set=image=postgres:17").returncode == 1
-    until("the rollback", lambda: "dump" in cluster.call("package", "show", db.name).stdout.partition("rolled back")[2])
+    until("the rollback", lambda: "major upgrade" in cluster.call("package", "show", db.name).stdout.partition("rolled back")[2])
     db.check()
     assert db.task("server-0") == task
 
@@ -394,13 +395,64 @@ def upgrade(cluster: Cluster) -> None:
         cluster.run("package", "upgrade", db.name, f"--from={SOURCE}")
         db.check()
         assert db.accepts(password)
-        assert cluster.json("package", "show", db.name)["options"]["failover"] is False
+        options = cluster.json("package", "show", db.name)["options"]
+        assert options["failover"] is False and options["image"] == "postgres:15"
         cluster.run("package", "rollback", db.name)
         db.check()
         cluster.run("package", "upgrade", db.name, f"--from={SOURCE}")
         cluster.kill(db.name, db.primary())
         db.check()
         cluster.uninstall(db.name)
+
+
+def major(cluster: Cluster) -> None:
+    db = Postgres(cluster)
+    cluster.install(SOURCE, "disk=512", "servers=2", "image=postgres:15", r"""settings=["app.note=it's \\ $(id)"]""")
+    url = cluster.json(db.name, "user", "create", "shop")["url"]
+    db.sql("alter system set work_mem = '33MB'", "create table words (word text primary key)", "insert into words values ('kept')")
+    db.check()
+    before = db.password(), cluster.addresses(db.name, "sql")
+
+    def runs(version: str, kept: str) -> None:
+        db.check()
+        assert db.sql("show server_version").startswith(version) and db.sql("show work_mem") == "33MB"
+        assert (db.password(), cluster.addresses(db.name, "sql")) == before and db.accepts(db.password())
+        assert [pod["data"] for pod in cluster.pods(db.name)] == ["current"] * 2
+        assert db.shell(db.primary(), 'ls "$PGDATA/.." | grep ^pg').split() == ["pg", *kept.split()]
+        cluster.run("run", "--image=postgres:18", "--no-entrypoint", "--", "psql", url, "-c", "select")
+
+    print("An upgrade that fails names its cause, and leaves the pair as it was.")
+    db.sql("create table blocker (privilege aclitem)")
+    for image, cause in [("postgres:18", "blocker"), ("postgres:99", "postgres:99")]:
+        failed = cluster.call(db.name, "major", "upgrade", image)
+        assert failed.returncode != 0 and cause in failed.stderr.replace(f"image={image}", ""), failed
+        runs("15", "")
+    db.sql("drop table blocker")
+
+    print("One command upgrades the pair, and rebuilds the indexes for the new ICU.")
+    db.shell(db.primary(), "mkdir /var/lib/postgresql/data/space")
+    db.sql("create tablespace space location '/var/lib/postgresql/data/space'", "alter table words set tablespace space")
+    db.check()
+    # Debian's 15 can be a later release than conda-forge's 18, which then lacks its column options.
+    db.sql("update pg_attribute set attoptions = null where attoptions is not null")
+    index, commits = db.sql("select pg_relation_filenode('words_pkey')"), db.commits
+    cluster.run(db.name, "major", "upgrade", "postgres:18")
+    runs("18", "pg.v15")
+    assert db.sql("table words") == "kept" and db.sql("select pg_relation_filenode('words_pkey')") != index
+
+    print("The old data returns only with consent, and is deleted only with consent.")
+    assert "major revert" in cluster.call(db.name, "major", "upgrade", "postgres:15").stderr
+    assert cluster.call(db.name, "major", "revert", "postgres:15").returncode == 2
+    runs("18", "pg.v15")
+    cluster.run(db.name, "major", "revert", "postgres:15", "--yes")
+    db.commits = commits
+    runs("15", "pg.v18")
+    assert cluster.call(db.name, "major", "delete-old").returncode == 2
+    cluster.run(db.name, "major", "delete-old", "--yes")
+    runs("15", "")
+    assert db.sql("table words") == "kept" and "PG_18" not in db.shell(db.primary(), 'ls "$PGDATA"/pg_tblspc/*/')
+    assert "pg.v" not in db.shell(db.standby(), 'ls "$PGDATA/.."')
+    cluster.uninstall(db.name)
 
 
 def nightly(cluster: Cluster) -> None:
@@ -481,7 +533,7 @@ def mounted(*source: str) -> Iterator[str]:
             subprocess.check_call(["umount", "--lazy", point])
 
 
-PARTS = {part.__name__: part for part in (failover, absence, alone, updates, collation, moves, restore, upgrade, nightly, full)}
+PARTS = {part.__name__: part for part in (failover, absence, alone, updates, collation, moves, restore, upgrade, major, nightly, full)}
 CHOSEN = [PARTS[name] for name in sys.argv[3:] or PARTS]
 if CHOSEN != [full]:
     with mounted("-t", "tmpfs", "-o", "nosuid,size=16m", "proffer-test") as backups:

@@ -11,7 +11,7 @@ use crate::operator::Operator;
 use crate::site::Site;
 
 const SHOW: &str = "proffer package show postgresql -o json";
-const IMAGE: &str = "127.0.0.1:5000/library/postgres:15";
+const IMAGE: &str = "127.0.0.1:5000/library/postgres:18";
 /// Each fault with the longest pause of writes that it may cause.
 const FAULTS: [(&str, u64); 8] = [
     ("power cut", 45_000),

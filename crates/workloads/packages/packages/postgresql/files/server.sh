@@ -248,6 +248,16 @@ reindex() {
     # REFRESH COLLATION VERSION refuses a change to or from musl. Before PostgreSQL 15 there is no such column.
     here "update pg_database set datcollversion = pg_database_collation_actual_version(oid) where datname <> 'template0'"
     limit=1h await here checkpoint && write_collation "$own_libraries" || exit
+}
+
+# Admits clients after a reindex or a major upgrade.
+admit() {
+    if [ -e "$unused" ]; then
+        # pg_upgrade leaves out the planner's statistics, or some of them.
+        repair_roles "user=$role" || repair_roles user=postgres
+        await env PGOPTIONS="$options" vacuumdb --all --analyze-only --quiet --username=$role
+        rm "$unused" && sync "$PGDATA" || exit
+    fi
     fenced=
     write_hba && kill -HUP "$server"
 }
@@ -591,6 +601,7 @@ lead() {
         await_primary
     fi
     [ -z "$must_reindex" ] || reindex
+    [ -z "$fenced" ] || admit
     followed_at=$SECONDS
     while is_running "$server"; do
         [ ! -e "$run/ordered" ] || apply_order
@@ -604,11 +615,11 @@ lead() {
 }
 
 umask 077
-major=$(cat "$PGDATA/PG_VERSION" 2> /dev/null) && [[ $(postgres --version) != *") $major"[!0-9]* ]] &&
-    fail "this image cannot open data of PostgreSQL $major. Install it with --name NEW, then run \`proffer OLD dump | proffer NEW psql\`"
+. "${0%/*}/major.sh"
 configure "$@"
-tidy
 own_libraries=$(libraries)
+check_major "$@"
+[ ! -e "$unused" ] || fenced=yes
 check_collation
 replay
 [ -d "$PGDATA" ] || [ "$POD_DATA" != first ] || initialize
