@@ -275,6 +275,8 @@ class Operator:
         self.hurried = False
         self.settle()
         pod = self.any_pod()
+        if not pod["volume"]:
+            return None
         hosts = [f"agent-{number + 1}" for number in range(self.system.agents)]
         return self.call("volume", "move", pod["volume"], "--to", self.random.choice([host for host in hosts if host != pod["host"]]))
 
@@ -296,6 +298,8 @@ class Operator:
         self.hurried = False
         self.settle()
         pod = self.any_pod()
+        if not pod["volume"]:
+            return None
         agent, directory = pod["agent"], self.agent_directory(pod)
         index = int(directory.name.removeprefix("agent-")) - 1
         volumes = [one["name"] for one in self.query("volume", "list", "--agent", agent)["volumes"] if one["state"] == "READY"]

@@ -1,0 +1,1 @@
+../../postgresql/files/server.sh
