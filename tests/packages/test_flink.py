@@ -1,33 +1,79 @@
-"""A Flink job gives the right result, and again after the JobManager and the TaskManager are killed."""
+"""With default options, a Flink job keeps its state through kills, upgrades, a stop, a backup and a reinstall."""
 
-import base64
-import json
+import subprocess
 from pathlib import Path
 
-from cluster import Cluster, get, until
+from backups import back_up
+from cluster import Cluster
+from java_jobs import FLINK, build
+from tally import Tally
+
+RELEASED = "53f72685:crates/workloads/packages/packages/flink"
 
 with Cluster() as cluster:
-    cluster.install("flink")
-    jar = str(cluster.dir / "sum.jar")
-    task = cluster.pod("flink", "jobmanager-0")["task"]
-    Path(jar).write_bytes(base64.b64decode(cluster.run("exec", task, "--", "base64", "/opt/flink/examples/sum.jar")))
+    tally, jar = Tally(cluster, 8), build(cluster.dir / "sum.jar", "Sum", FLINK)
     run = ("flink", "run", "--class=Sum", "--conf=parallelism.default=2", jar)
+
+    cluster.install("flink")
     assert "sum 5050\n" in cluster.run(*run, "100")
     cluster.answered("flink")
-    api = f"http://{cluster.addresses('flink', 'ui')[0]}"
     # Without --conf, the second operator would have a parallelism of 1.
-    (job,) = json.loads(get(f"{api}/jobs/overview"))["jobs"]
-    assert [vertex["parallelism"] for vertex in json.loads(get(f"{api}/jobs/{job['jid']}"))["vertices"][:2]] == [2, 2]
+    (job,) = tally.rest("/jobs/overview")["jobs"]
+    assert [vertex["parallelism"] for vertex in tally.rest(f"/jobs/{job['jid']}")["vertices"][:2]] == [2, 2]
+    failed = cluster.call("flink", "submit", "--class=Absent", jar)
+    assert failed.returncode == 1 and "Absent" in failed.stderr, failed
 
-    for command in ("upgrade flink --set=jobmanager.mem=1100", "pod flink restart jobmanager 0", "uninstall flink"):
-        refused = cluster.call("package", *command.split())
-        assert refused.returncode == 2 and "loses all running jobs" in refused.stderr, refused
-    assert "loses all running jobs" in cluster.call("agent", "drain", cluster.pod("flink", "jobmanager-0")["host"]).stderr
-    assert cluster.pod("flink", "jobmanager-0")["task"] == task
-
-    cluster.kill("flink", "jobmanager-0")
-    cluster.kill("flink", "taskmanager-0")
+    first = tally.submit()
+    tally.check()
+    for pod in ("jobmanager-0", "taskmanager-0", "store-0", "coordinator-0"):
+        cluster.kill("flink", pod)
     cluster.settle("flink")
-    until("the slots", lambda: json.loads(get(f"{api}/overview"))["slots-available"] == 2)
-    assert "sum 55\n" in cluster.run(*run, "10")
+    assert tally.check()["job"] == first
+
+    print("An upgrade resumes from a savepoint, also if it is rolled back.")
+    cluster.run("package", "upgrade", "flink", "--set=jobmanager.mem=1500", '--set=settings=["pipeline.name=a \'b\' $c"]')
+    assert tally.check()["restored"]["is_savepoint"]
+    failed = cluster.call("package", "upgrade", "flink", '--set=settings=["taskmanager.memory.managed.size=1tb"]')
+    assert failed.returncode == 1, failed
+    cluster.settle("flink")
+    job = tally.check()["job"]
+    assert {"id": job, "state": "RUNNING", "name": "tally"} in cluster.json("flink", "list")["jobs"]
+    assert {"key": "pipeline.name", "value": "a 'b' $c"} in tally.rest("/jobmanager/config")
+
+    savepoint = cluster.run("flink", "stop", job).strip()
+    assert not tally.running() and cluster.call("flink", "stop", job).returncode == 3
+    failed = cluster.call("flink", "submit", "--class=Tally", f"--from={savepoint}-absent", tally.jar, "8", "none")
+    assert failed.returncode == 1 and "-absent" in failed.stderr, failed
+    job = tally.submit(f"--from={savepoint}")
+    tally.check()
+
+    print("The job returns after a reinstall, and its savepoint from a backup.")
+    cluster.run("package", "uninstall", "flink")
+    cluster.install("flink")
+    assert tally.check()["job"] == job
+    cluster.run("flink", "cancel", job)
+    cluster.run("flink", "resume")
+    assert not tally.running()
+    back_up(cluster, "flink")
+    cluster.run("package", "uninstall", "flink", "--yes", "--delete-data")
+    cluster.run("backup", "restore", "services/flink")
+    cluster.install("flink")
+    tally.submit(f"--from={savepoint}")
+    tally.check()
+    cluster.run("package", "pod", "flink", "replace", "coordinator", "0", "--accept-data-loss", "--delete-data", "--yes")
+    cluster.settle("flink")
+    assert not tally.running()
+    cluster.uninstall("flink")
+
+    print("An installation of release 0.5 asks before it loses its jobs, and keeps its ports.")
+    released = cluster.dir / "released"
+    released.mkdir()
+    archive = subprocess.check_output(["git", "-C", str(Path(__file__).resolve().parents[2]), "archive", RELEASED])
+    subprocess.run(["tar", "-xC", str(released)], input=archive, check=True)
+    cluster.install(str(released))
+    addresses = cluster.addresses("flink", "ui")
+    refused = cluster.call("package", "upgrade", "flink")
+    assert refused.returncode == 2 and "loses all running jobs" in refused.stderr, refused
+    cluster.run("package", "upgrade", "flink", "--yes")
+    assert cluster.addresses("flink", "ui") == addresses and "sum 55\n" in cluster.run(*run, "10")
     cluster.uninstall("flink")

@@ -1,26 +1,24 @@
 //! What a change loses by stopping tasks, according to `stopLoses` in `package.json`.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use proffer_types::AgentId;
 
-use crate::About;
 use crate::plan::installation::Goal;
 use crate::plan::records::State;
 use crate::plan::survey::Drift;
 use crate::plan::{Actual, Installation, PodId, Survey};
 
-static BUILT_IN: LazyLock<Vec<About>> =
-    LazyLock::new(|| crate::built_in().iter().map(|package| package.about().clone()).collect());
-
 impl Installation {
-    /// Installations from release 0.5 lack the key, so the built-in package of the same name and version stands in.
     fn stop_loses(&self, id: &PodId) -> Option<&str> {
         let own = self.releases[&self.pods[id].release].package.about();
-        let same = BUILT_IN.iter().filter(|it| (&it.name, &it.version) == (&own.name, &own.version));
-        let declared = [own].into_iter().chain(same).find_map(|it| it.stop_loses.get(&id.kind));
-        declared.map(String::as_str).filter(|what| !what.is_empty())
+        // The package of release 0.5 lacks the key.
+        let released = match (&*own.name, &*own.version, &*id.kind) {
+            ("flink", "2.3.0", "jobmanager") => "all running jobs and their state",
+            ("flink", "2.3.0", "taskmanager") => "the running jobs that have no checkpoints",
+            _ => "",
+        };
+        Some(own.stop_loses.get(&id.kind).map_or(released, String::as_str)).filter(|what| !what.is_empty())
     }
 
     /// One sentence for each thing that is lost with the tasks that `before` keeps and this installation stops.

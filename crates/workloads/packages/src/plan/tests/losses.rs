@@ -28,10 +28,16 @@ fn running(package: Package, options: Value) -> Cluster {
 }
 
 #[test]
-fn every_change_that_stops_flinks_jobmanager_names_the_loss() {
-    let mut released = std::collections::BTreeMap::from(built_in("flink"));
-    released.entry("package.json".into()).and_modify(|text| *text = text.replace("stopLoses", "unknown"));
-    for package in [built_in("flink"), Package::from_files(released).unwrap()] {
+fn every_change_that_stops_a_jobmanager_without_recovery_names_the_loss() {
+    let with = |about: Value| {
+        let mut files = std::collections::BTreeMap::from(built_in("flink"));
+        files.insert("package.json".into(), about.to_string());
+        Package::from_files(files).unwrap()
+    };
+    let loses = json!({"jobmanager": "all running jobs and their state"});
+    let declared = with(json!({"name": "own", "version": "1", "description": "", "stopLoses": loses}));
+    assert!(running(built_in("flink"), json!({})).detail().uninstall_loses.is_empty());
+    for package in [declared, with(json!({"name": "flink", "version": "2.3.0", "description": ""}))] {
         let mut cluster = running(package, json!({}));
         let actual = cluster.update(json!({"jobmanager": {"mem": 1100}})).observed();
         let (old, now) = (cluster.installed(), cluster.now);
@@ -78,4 +84,51 @@ fn an_update_needs_the_addresses_of_a_newly_required_package() {
     let new = cluster.updated(&json!({"spark": {"enabled": true}}));
     let error = new.check_required(cluster.installed(), [].iter()).unwrap_err();
     assert!(error.to_string().contains("--set use.spark="), "{error}");
+}
+
+#[test]
+fn a_fixed_option_changes_only_as_its_template_allows() {
+    let update = |cluster: &Cluster, options| {
+        cluster.installed().update(Release::new(built_in("flink"), options).unwrap(), true, 0).map(drop)
+    };
+    let error = update(&running(built_in("flink"), json!({})), json!({"zookeeper": "a:1"})).unwrap_err();
+    assert!(error.to_string().starts_with("zookeeper cannot change"), "{error}");
+    assert_eq!(
+        update(&running(built_in("flink"), json!({"zookeeper": "a:1"})), json!({"zookeeper": "b:1"})),
+        Ok(())
+    );
+}
+
+#[test]
+fn sizes_that_cannot_work_are_refused_with_the_least_that_does() {
+    let check =
+        |options| Release::new(built_in("hadoop"), options).map(drop).map_err(|error| error.to_string());
+    let refusal =
+        "node.mem=1536 has no room for node.container_mem=1153 and 384 more; set node.mem=1537 or more";
+    assert_eq!(check(json!({"node": {"container_mem": 1153}})), Err(refusal.into()));
+    assert_eq!(check(json!({"node": {"container_mem": 1152}})), Ok(()));
+    assert!(check(json!({"task_mem": 2048})).unwrap_err().contains("node.container_mem=2048"));
+}
+
+#[test]
+fn a_certificate_is_the_same_in_every_daemon_and_is_not_shown() {
+    let cluster = running(built_in("seaweedfs"), json!({}));
+    let secrets = || cluster.installed().passwords(cluster.installed().release());
+    assert!(
+        secrets()["certificate"].as_str().unwrap().contains("BEGIN CERTIFICATE") && secrets() == secrets()
+    );
+    let shown = cluster.detail().secrets;
+    assert!(shown["admin"].is_string() && shown["certificate"].is_null());
+}
+
+#[test]
+fn backups_can_follow_only_another_type_with_volumes() {
+    for kind in ["store", "gateway", "absent"] {
+        let mut files = std::collections::BTreeMap::from(built_in("seaweedfs"));
+        let plan =
+            files["plan.toml"].replace("backup_after = \"metadata\"", &format!("backup_after = {kind:?}"));
+        files.insert("plan.toml".into(), plan);
+        let error = Release::new(Package::from_files(files).unwrap(), json!({})).unwrap_err();
+        assert!(error.to_string().contains("backup_after"), "{kind}: {error}");
+    }
 }

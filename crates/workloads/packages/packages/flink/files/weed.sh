@@ -1,0 +1,1 @@
+../../seaweedfs/files/weed.sh
