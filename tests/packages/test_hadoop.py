@@ -34,6 +34,17 @@ with Cluster() as cluster:
     assert job.returncode == 0, log
     assert cluster.run("hdfs", "dfs", "-cat", "/second/part-*") == COUNTS
 
+    print("An upgrade waits for a command that waits for its job.")
+    command = [PROFFER, "hadoop", "example", "wordcount", "/in", "/third"]
+    with subprocess.Popen(command, env=cluster.env, stderr=subprocess.PIPE, text=True) as job:
+        assert job.stderr is not None
+        assert any("Running job" in line for line in job.stderr)
+        cluster.run("package", "upgrade", "hadoop", '--set=settings=["mapreduce.output.textoutputformat.separator=<&"]')
+        log = job.stderr.read()
+    assert job.returncode == 0, log
+    cluster.run("hadoop", "example", "wordcount", "/in", "/fourth")
+    assert cluster.run("hdfs", "dfs", "-cat", "/third/part-*", "/fourth/part-*") == COUNTS + COUNTS.replace("\t", "<&")
+
     back_up(cluster, "hadoop")
     restore(cluster, "hadoop")
     assert application in cluster.run("hadoop", "yarn", "application", "-list", "-appStates", "ALL")

@@ -9,4 +9,7 @@
   <!-- A DataNode may not listen on the source address by which the NameNode knows it. Unless this is final, hdfs-default.xml overrides it. -->
   <property><name>dfs.client.use.datanode.hostname</name><value>true</value><final>true</final></property>
   <property><name>hadoop.tmp.dir</name><value>/mnt/proffer/sandbox/tmp</value></property>
+  {{#settings}}
+  <property><name>{{@key}}</name><value>{{@value}}</value></property>
+  {{/settings}}
 </configuration>

@@ -15,4 +15,7 @@
   {{#pod.ports.shuffle}}
   <property><name>mapreduce.shuffle.port</name><value>{{.}}</value></property>
   {{/pod.ports.shuffle}}
+  {{#settings}}
+  <property><name>{{@key}}</name><value>{{@value}}</value></property>
+  {{/settings}}
 </configuration>

@@ -17,7 +17,9 @@
   <property><name>yarn.scheduler.capacity.root.default.capacity</name><value>100</value></property>
   <property><name>yarn.scheduler.capacity.maximum-am-resource-percent</name><value>0.5</value></property>
   <property><name>yarn.scheduler.minimum-allocation-mb</name><value>128</value></property>
+  {{#pod.ports.tracker}}
   <property><name>yarn.scheduler.maximum-allocation-mb</name><value>{{node.container_mem}}</value></property>
+  {{/pod.ports.tracker}}
   <property><name>yarn.log-aggregation-enable</name><value>true</value></property>
   <property><name>yarn.log-aggregation.retain-seconds</name><value>604800</value></property>
   <property><name>yarn.log.server.url</name><value>http://{{pods.history.0.host}}:{{pods.history.0.ports.ui}}/jobhistory/logs</value></property>
@@ -32,4 +34,7 @@
   <!-- A JVM reserves far more address space than it uses. -->
   <property><name>yarn.nodemanager.vmem-check-enabled</name><value>false</value></property>
   {{/pod.ports.localizer}}
+  {{#settings}}
+  <property><name>{{@key}}</name><value>{{@value}}</value></property>
+  {{/settings}}
 </configuration>
