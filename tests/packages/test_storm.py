@@ -1,15 +1,15 @@
 """A topology counts every record of a Kafka topic at least once, through the loss of Nimbus and of the supervisors."""
 
-import base64
 import socket
 import subprocess
 import threading
-from pathlib import Path
 
 from backups import back_up, restore
 from cluster import PROFFER, Cluster, until
+from java_jobs import build
 
 GREETING = "it's 100%, [a+b] $HOME"
+JACKSON = [f"com.fasterxml.jackson.core:jackson-{part}:2.19.2" for part in ("core", "databind", "annotations")]
 
 
 def listens(host: str, port: int) -> bool:
@@ -47,9 +47,9 @@ with Cluster() as cluster:
         cluster.run("kafka", "topic", "create", topic, "--partitions=2")
     # Workers have to move without this timeout.
     cluster.install("storm", 'settings=["nimbus.task.launch.secs: 3600"]')
-    jar = str(cluster.dir / "my count.jar")
+    included = ["org.apache.storm:storm-kafka-client:2.8.3", "org.apache.kafka:kafka-clients:3.9.0", *JACKSON]
+    jar = build(cluster.dir / "my count.jar", "Count", ["org.apache.storm:storm-client:2.8.3", "org.apache.storm:storm-shaded-deps:2.8.3"], included)
     task = cluster.pod("storm", "nimbus-0")["task"]
-    Path(jar).write_bytes(base64.b64decode(cluster.run("exec", task, "--", "base64", "/apache-storm/examples/count.jar")))
     submit = ("storm", "submit", "--conf=topology.workers=2", f"--conf=greeting={GREETING}", jar, "Count", *cluster.addresses("kafka", "broker"))
     cluster.run(*submit)
     cluster.answered("storm")
@@ -82,6 +82,15 @@ with Cluster() as cluster:
     slots = [(one["address"], port) for one in cluster.pods("storm") for name, port in one["ports"].items() if name.startswith("slot")]
     assert sum(listens(*slot) for slot in slots) == 2, "the restart returned before its worker listened again"
     assert sum(workers()) == 2
+    catch_up()
+
+    print("A supervisor stops only once its workers run elsewhere.")
+    busy = cluster.pod("storm", f"supervisor-{workers().index(max(workers()))}")
+    pod("stop", "supervisor", str(busy["index"]))
+    assert sum(listens(*slot) for slot in slots) == 2 and workers() == [2]
+    pod("start", "supervisor", str(busy["index"]))
+    cluster.run("storm", "rebalance", "count", "-w", "0")
+    until("a worker on each", lambda: workers() == [1, 1])
     catch_up()
 
     back_up(cluster, "storm")

@@ -29,7 +29,7 @@ public class AwaitWorkers {
         }
     }
 
-    private static boolean areRunning(Nimbus.Iface nimbus) throws TException {
+    static boolean areRunning(Nimbus.Iface nimbus) throws TException {
         var cluster = nimbus.getClusterInfo();
         var hasFreeSlot = cluster.get_supervisors().stream().anyMatch(it -> it.get_num_used_workers() < it.get_num_workers());
         try {

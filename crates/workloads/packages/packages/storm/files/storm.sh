@@ -1,7 +1,7 @@
 # storm.sh nimbus|supervisor [SETTING…]
 # storm.sh submit [-cKEY=VALUE…] JAR CLASS [ARG…]
 # storm.sh command CLASS [ARG…]
-# storm.sh await
+# storm.sh await|drain
 #
 # This replaces the launcher `storm`, which starts a JVM for each setting that it reads.
 set -eu
@@ -9,6 +9,7 @@ mode=$1 home=/apache-storm zookeeper='{{use.zookeeper}}'
 shift
 java="java -XX:+UseSerialGC -Dstorm.home=$home -Dstorm.log.dir=/logs -Dlog4j.configurationFile=/etc/proffer/cluster.xml"
 client="$java -XX:MaxRAMPercentage=25 -XX:TieredStopAtLevel=1 -Dlog.level=WARN"
+hook='-Xmx64m -Dstorm.options=storm.nimbus.retry.times=0'
 confined='--patch-module=java.base=/tmp/confine -XX:+ExitOnOutOfMemoryError'
 classes="$home/lib/*:$home/extlib/*:$home/extlib-daemon/*:$STORM_CONF_DIR"
 
@@ -22,6 +23,7 @@ daemon() {
     /mnt/jdk/opt/java/openjdk/bin/javac -J-XX:TieredStopAtLevel=1 -Xlint:-options -source 17 -target 17 $asm \
         -proc:none -cp "$(echo $home/lib/storm-*.jar | tr ' ' :)" -d /tmp/classes /etc/proffer/*.java
     java $asm -cp /tmp/classes Confine /tmp/confine "$HOST"
+    echo $$ > /tmp/storm.pid
     exec $java $confined "$2" -Ddaemon.name="$mode" -Djava.deserialization.disabled=true -cp "$classes:/tmp/classes" "org.apache.storm.daemon.$1"
 }
 
@@ -47,5 +49,6 @@ case $mode in
         $client $confined -Dstorm.options="$options" -Dstorm.jar="$1" -cp "$home/lib-worker/*:$home/extlib/*:$1:$STORM_CONF_DIR" "${@:2}"
         ;;
     command) exec $client -cp "$classes" "org.apache.storm.command.$1" "${@:2}" ;;
-    await) exec $client -Xmx64m -Dstorm.options=storm.nimbus.retry.times=0 -cp "$classes:/tmp/classes" AwaitWorkers ;;
+    await) exec $client $hook -cp "$classes:/tmp/classes" AwaitWorkers ;;
+    drain) exec $client $hook -cp "$classes:/tmp/classes" MoveWorkers "$HOST" "$PORT_THRIFT" "$(< /tmp/storm.pid)" ;;
 esac
