@@ -81,6 +81,8 @@ start() {
     # Only arguments override the launcher's own flags, which follow JVM_EXTRA_OPTS.
     set -- "$@" -Dcassandra.storagedir="$volume" -Dcassandra.jmx.local.port="$PORT_JMX" -Dcassandra.ring_delay_ms=10000 \
         -Dlogback.configurationFile=/etc/proffer/logback.xml -Dproffer.errors="$errors"
+    mkdir -p /tmp/.cassandra
+    (umask 077 && printf '[PlainTextAuthProvider]\nusername = proffer\npassword = %s\n' '{{secret.password}}' > /tmp/.cassandra/credentials)
     echo $$ > /tmp/cassandra.pid
     exec /opt/cassandra/bin/cassandra -f "$@"
 }

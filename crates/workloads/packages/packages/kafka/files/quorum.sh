@@ -18,7 +18,7 @@ addresses=$2 members=$3 down=$(echo $4)
 
 # The tool shares the controller's memory limit.
 export KAFKA_HEAP_OPTS=-Xmx64m KAFKA_OPTS=-Dlog.level=ERROR KAFKA_JVM_PERFORMANCE_OPTS='-XX:TieredStopAtLevel=1 -XX:+UseSerialGC'
-quorum() { /opt/kafka/bin/kafka-metadata-quorum.sh --bootstrap-controller "$addresses" "$@"; }
+quorum() { /opt/kafka/bin/kafka-metadata-quorum.sh --bootstrap-controller "$addresses" --command-config $config "$@"; }
 own="$self $(sed -n 's/^directory.id=//p' '{{pod.volume}}/log/meta.properties')"
 
 while :; do
@@ -40,7 +40,7 @@ while :; do
             fail "the quorum has not removed this controller yet; another one must be a voter" ;;
         # The leader accepts only a voter that has caught up.
         join,)
-            quorum --command-config $config add-controller && exit 0
+            quorum add-controller && exit 0
             fail "the quorum has not accepted this controller yet" ;;
     esac
     sleep 1
