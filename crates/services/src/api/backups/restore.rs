@@ -251,7 +251,7 @@ impl<'a> Planner<'a> {
         let (mut newest, mut room) = (Vec::from_iter(newest), BTreeMap::new());
         newest.sort_by_key(|(_, (record, _))| std::cmp::Reverse((record.volume.leads, record.time_ms)));
         newest.retain(|(_, (Record { volume, .. }, _))| {
-            let left = room.entry(volume.pod_type()).or_insert(match self.request.at_ms {
+            let left = room.entry(volume.pod_type()).or_insert_with(|| match self.request.at_ms {
                 _ if volume.leads => 1,
                 Some(_) => usize::MAX,
                 None => volume.peers.max(1),
