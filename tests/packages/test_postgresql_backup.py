@@ -12,6 +12,9 @@ with Cluster() as cluster:
         return next(one for one in cluster.json("backup", "status")["sources"] if one["name"].endswith("/server"))
 
     cluster.install("postgresql")
+    # A log that ends with a full segment has no gap, although the next one does not exist yet.
+    hook = "psql -c 'select pg_switch_wal()' && LOG_CURSOR= bash /etc/proffer/backup.sh log > /dev/null"
+    cluster.run("exec", cluster.pod("postgresql", "server-0")["task"], "--", "sh", "-c", hook)
     sql("create table birds (n int); insert into birds values (1)")
     back_up(cluster, "postgresql")
     target = cluster.dir / "target"

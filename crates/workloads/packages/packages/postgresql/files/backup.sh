@@ -22,7 +22,8 @@ fi
 
 # The cursor is `TERM:TIMELINE:SEGMENT POSITION`. A batch has the segments from that one to the present one, which is partial.
 gap() { echo "$*" >&2; exit 3; }
-state=$("${sql[@]}" -c "select pg_walfile_name(lsn), lsn, (select setting from pg_settings where name = 'wal_segment_size')
+# The last byte names the segment: at a boundary, PostgreSQL 17 and later would name one that may not exist yet.
+state=$("${sql[@]}" -c "select pg_walfile_name(lsn - 1), lsn, (select setting from pg_settings where name = 'wal_segment_size')
     from pg_current_wal_flush_lsn() lsn") || exit 1
 IFS='|' read -r file position size <<< "$state"
 number() { echo $(((16#$1 << 32) / size + 16#$2)); }
