@@ -488,7 +488,7 @@ def full(cluster: Cluster) -> None:
         db.commits += 1
 
     def is_reported(pod: str) -> bool:
-        return f"{pod}: it has no room" in cluster.call("status").stdout
+        return f"/{pod} has no room for writes" in cluster.call("status").stdout
 
     def free(pod: str) -> None:
         junk(pod).unlink()
