@@ -45,7 +45,9 @@ class Tally:
         (job,) = until("the job", self.running)
         self.count = max([self.count, *self.counts()])
         until("more records", lambda: max(self.counts(), default=0) > self.count + 1)
-        first = self.rest(f"/jobs/{job}/checkpoints").get("counts", {}).get("completed", 0)
+        # One that is in progress may have begun before these records.
+        counts = self.rest(f"/jobs/{job}/checkpoints").get("counts", {})
+        first = counts.get("completed", 0) + counts.get("in_progress", 0)
         until("a checkpoint", lambda: self.rest(f"/jobs/{job}/checkpoints").get("counts", {}).get("completed", 0) > first)
         latest = self.rest(f"/jobs/{job}/checkpoints")["latest"]
         assert latest["completed"]["state_size"] > self.mib << 20, latest

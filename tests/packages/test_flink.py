@@ -61,8 +61,10 @@ with Cluster() as cluster:
     tally.submit(f"--from={savepoint}")
     tally.check()
     cluster.run("package", "pod", "flink", "replace", "coordinator", "0", "--accept-data-loss", "--delete-data", "--yes")
+    # As in the manual's case, where it keeps failing.
+    cluster.kill("flink", "jobmanager-0")
     cluster.settle("flink")
-    assert not tally.running()
+    assert cluster.json("flink", "list")["jobs"] == [] and "sum 55\n" in cluster.run(*run, "10")
     cluster.uninstall("flink")
 
     print("An installation of release 0.5 asks before it loses its jobs, and keeps its ports.")

@@ -9,7 +9,7 @@ import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
  * and the time of a key's first number tells whether the job has started over.
  */
 public class Tally extends RichMapFunction<Long, Long> {
-    static final int KEYS = 200;
+    static final int KEYS = 1000;
     int bytes;
     String label;
     transient ValueState<byte[]> ballast;
