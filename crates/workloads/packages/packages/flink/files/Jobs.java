@@ -53,7 +53,7 @@ public class Jobs {
     }
 
     static void submit(String json, String jar, String savepoint, List arguments) throws Exception {
-        String id = UUID.randomUUID().toString().replace("-", "");
+        String id = newId();
         List record = new ArrayList(Arrays.asList(new String[] {ROOT + "/jars/" + id + ".jar", savepoint}));
         record.addAll(arguments);
         copy(new FileInputStream(jar), create((String) record.get(0)));
@@ -148,7 +148,7 @@ public class Jobs {
 
     static void stop(String id, String json) throws Exception {
         require(id);
-        String savepoint = stopTo(id, null);
+        String savepoint = stopTo(id, null, newId());
         forget(id);
         print(json, "savepoint", savepoint);
     }
@@ -163,7 +163,7 @@ public class Jobs {
         if (!parallelism.matches("[1-9][0-9]{0,4}") || Integer.parseInt(parallelism) > room) {
             throw new IOException("the parallelism must be from 1 to " + room + "; taskmanager.count and taskmanager.slots add room");
         }
-        stopTo(id, ROOT + "/upgrades/" + id);
+        stopTo(id, ROOT + "/upgrades/" + id, newId());
         try {
             print(json, "id", resume(id, "-Dparallelism.default=" + parallelism));
         } catch (IOException error) {
@@ -180,7 +180,7 @@ public class Jobs {
             for (Object id : active) {
                 if (isRequired && !recorded.contains(id)) throw new IOException("only jobs of `submit` can move to another image; stop " + id + " first");
             }
-            for (Object id : active) if (recorded.contains(id)) stopTo((String) id, ROOT + "/upgrades/" + id);
+            for (Object id : active) if (recorded.contains(id)) suspend((String) id);
         } catch (IOException error) {
             if (!isRequired) return;
             resumeAll();
@@ -200,8 +200,8 @@ public class Jobs {
         List failures = new ArrayList();
         for (Object id : recorded()) {
             try {
-                if (isActive((String) id)) continue;
-                if (savepoint((String) id) != null) resume((String) id, null);
+                if (isActive((String) id)) outdateSavepoint((String) id);
+                else if (savepoint((String) id) != null) resume((String) id, null);
                 else if (jobs().containsKey(id)) forget((String) id);
             } catch (IOException error) {
                 failures.add("the job " + id + " is suspended until `resume` or a rollback succeeds, because " + error.getMessage() + ". Its savepoint is " + savepoint((String) id));
@@ -247,13 +247,35 @@ public class Jobs {
         return id;
     }
 
+    static String newId() {
+        return UUID.randomUUID().toString().replace("-", "");
+    }
+
     static String derive(String text) throws Exception {
         return UUID.nameUUIDFromBytes(text.getBytes("UTF-8")).toString().replace("-", "");
     }
 
-    static String stopTo(String id, String directory) throws Exception {
-        // All pods run their hooks at once, and two stops would abort each other. Flink merges those with the same id.
-        String request = derive(id + directory + text(rest("/jobs/" + id + "/checkpoints", null), "/counts/failed"));
+    /** All pods run their hooks at once, and two stops would abort each other. Flink merges requests with the same id. */
+    static void suspend(String id) throws Exception {
+        for (int attempt = 1; isActive(id); attempt++) {
+            try {
+                stopTo(id, ROOT + "/upgrades/" + id, derive(id + attempt));
+            } catch (IOException error) {
+                if (attempt == 3) throw error;
+                Thread.sleep(5000L);
+            }
+        }
+    }
+
+    /** A job that has restarted since an upgrade's savepoint must not return to it once it has ended. */
+    static void outdateSavepoint(String id) throws Exception {
+        String savepoint = savepoint(id);
+        if (savepoint == null) return;
+        long taken = files().getFileStatus(new Path(savepoint, "_metadata")).getModificationTime();
+        if (at(jobs().get(id), "/last-modification").asLong() > taken && isActive(id)) create(savepoint + "/_outdated").close();
+    }
+
+    static String stopTo(String id, String directory, String request) throws Exception {
         Map body = new HashMap();
         body.put("targetDirectory", directory);
         body.put("triggerId", request);
@@ -274,7 +296,7 @@ public class Jobs {
         FileStatus newest = null;
         for (FileStatus directory : children(ROOT + "/upgrades/" + id)) {
             Path metadata = new Path(directory.getPath(), "_metadata");
-            if (!files().exists(metadata)) continue;
+            if (!files().exists(metadata) || files().exists(new Path(directory.getPath(), "_outdated"))) continue;
             FileStatus found = files().getFileStatus(metadata);
             if (newest == null || found.getModificationTime() > newest.getModificationTime()) newest = found;
         }
