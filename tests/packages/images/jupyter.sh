@@ -2,7 +2,7 @@
 # Image: jupyter/pyspark-notebook:spark-4.3.0
 debian $JAVA
 account jovyan 1000:100 /home/jovyan /home/jovyan /home/jovyan/work
-java21
+temurin jre 21
 conda /opt/conda python=3.13
 # With pandas and pyarrow, PySpark takes other code paths, which expect them on the workers too.
 pip install --quiet --root-user-action ignore --no-warn-conflicts --no-compile --upgrade --target "$root/opt/conda/lib/python3.13/site-packages" \
