@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 from backups import back_up
-from cluster import Cluster
+from cluster import Cluster, until
 from java_jobs import FLINK, build
 from tally import Tally
 
@@ -51,7 +51,23 @@ with Cluster() as cluster:
     cluster.run("package", "uninstall", "flink")
     cluster.install("flink")
     assert tally.check()["job"] == job
-    cluster.run("flink", "cancel", job)
+
+    print("The job continues if the coordinator names checkpoints that the store has deleted, as after a restore.")
+    older = str(cluster.dir / "coordinator.tar")
+    volume = cluster.pod("flink", "coordinator-0")["volume"]
+    cluster.run("package", "pod", "flink", "stop", "coordinator", "0", "--yes")
+    cluster.run("volume", "backup", volume, older)
+    cluster.run("package", "pod", "flink", "start", "coordinator", "0")
+    tally.check()
+    tally.check()
+    cluster.run("package", "uninstall", "flink")
+    cluster.run("volume", "destroy", volume, "--yes")
+    until("the deletion", lambda: all(one["name"] != volume for one in cluster.json("volume", "list")["volumes"]))
+    cluster.run("volume", "restore", volume, older)
+    cluster.install("flink")
+    repaired = tally.check()
+    assert f"/checkpoints/{job}/chk-" in repaired["restored"]["external_path"], repaired
+    cluster.run("flink", "cancel", repaired["job"])
     cluster.run("flink", "resume")
     assert not tally.running()
     back_up(cluster, "flink")

@@ -6,8 +6,12 @@ import org.apache.flink.core.fs.FileStatus;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.core.plugin.PluginUtils;
+import org.apache.flink.runtime.state.RetrievableStreamStateHandle;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.ObjectMapper;
+import org.apache.flink.shaded.zookeeper3.org.apache.zookeeper.KeeperException;
+import org.apache.flink.shaded.zookeeper3.org.apache.zookeeper.ZKUtil;
+import org.apache.flink.shaded.zookeeper3.org.apache.zookeeper.ZooKeeper;
 
 /**
  * The package's commands and hooks. A job of `submit` has a record, jobs/ID, with its jar, its savepoint and its
@@ -28,7 +32,7 @@ public class Jobs {
             if (verb.equals("cancel")) cancel(args[2]);
             if (verb.equals("stop")) stop(args[2], args[3]);
             if (verb.equals("rescale")) rescale(args[2], args[3], args[4]);
-            if (verb.equals("tidy")) tidy();
+            if (verb.equals("repair")) repair();
             if (verb.equals("suspend")) suspendAll(!args[2].equals(System.getenv("IMAGE")));
             if (verb.equals("resume")) requireNone(resumeAll());
             // A failed hook would keep the pod from running `cancel`.
@@ -63,7 +67,7 @@ public class Jobs {
 
     /** The record's arguments are flags, `--`, and the job's own. */
     static void start(String id, List record, String jar) throws Exception {
-        copy(new ByteArrayInputStream((String.join("\0", record) + "\0").getBytes("UTF-8")), create(ROOT + "/jobs/" + id));
+        write(ROOT + "/jobs/" + id, String.join("\0", record) + "\0");
         try {
             runClient(id, record, jar);
             awaitTasks(id);
@@ -81,6 +85,56 @@ public class Jobs {
             JsonNode entry = new ObjectMapper().readTree(files().open(file.getPath()));
             if (!at(entry, "/result/application-id").isTextual() && at(entry, "/result/failure-cause").isObject()) files().delete(file.getPath(), false);
         }
+    }
+
+    /**
+     * After a restore or a power cut, ZooKeeper can name a file that the store lacks, and Flink then never starts.
+     * Such a job is suspended at the newest checkpoint that the store has.
+     */
+    static void repair() throws Exception {
+        tidy();
+        System.setProperty("zookeeper.sasl.client", "false");
+        String root = "/flink/" + options().getString("high-availability.cluster-id", "");
+        ZooKeeper nodes = new ZooKeeper(options().getString("high-availability.zookeeper.quorum", ""), 10000, null);
+        try {
+            for (Object path : ZKUtil.listSubTreeBFS(nodes, root)) {
+                String id = ((String) path).replaceFirst(".*/(?:jobs|execution-plans)/([0-9a-f]{32}).*", "$1");
+                if (id.equals(path) || !isDangling(nodes, (String) path)) continue;
+                String checkpoint = newestCheckpoint(id);
+                System.err.println("the store lacks a file of the job " + id + "; its newest checkpoint is " + (checkpoint == null ? "gone" : checkpoint));
+                if (checkpoint != null) write(ROOT + "/upgrades/" + id + "/_checkpoint", checkpoint);
+                // The plan first: without the list of its checkpoints, Flink would start the job over.
+                for (String parent : new String[] {"/execution-plans/", "/jobs/"}) {
+                    if (nodes.exists(root + parent + id, false) != null) ZKUtil.deleteRecursive(nodes, root + parent + id);
+                }
+            }
+        } catch (KeeperException absentOrInUse) {
+            // If a repair is needed, the JobManager fails, and the next one tries again.
+        } finally {
+            nodes.close();
+        }
+    }
+
+    static boolean isDangling(ZooKeeper nodes, String path) throws Exception {
+        if (nodes.exists(path + "/locks", false) == null) return false;
+        Object handle = new ObjectInputStream(new ByteArrayInputStream(nodes.getData(path, false, null))).readObject();
+        try {
+            ((RetrievableStreamStateHandle) handle).openInputStream().close();
+            return false;
+        } catch (FileNotFoundException missing) {
+            // Another JobManager removes this child before it deletes the file.
+            return nodes.exists(path + "/locks", false) != null;
+        }
+    }
+
+    static String newestCheckpoint(String id) throws Exception {
+        String prefix = ROOT + "/checkpoints/" + id + "/chk-";
+        long newest = 0;
+        for (FileStatus directory : children(ROOT + "/checkpoints/" + id)) {
+            String name = directory.getPath().getName();
+            if (name.matches("chk-[0-9]+") && files().exists(new Path(directory.getPath(), "_metadata"))) newest = Math.max(newest, Long.parseLong(name.substring(4)));
+        }
+        return newest == 0 ? null : prefix + newest;
     }
 
     static void runClient(String id, List record, String jar) throws Exception {
@@ -269,6 +323,7 @@ public class Jobs {
 
     /** A job that has restarted since an upgrade's savepoint must not return to it once it has ended. */
     static void outdateSavepoint(String id) throws Exception {
+        files().delete(new Path(ROOT + "/upgrades/" + id + "/_checkpoint"), false);
         String savepoint = savepoint(id);
         if (savepoint == null) return;
         long taken = files().getFileStatus(new Path(savepoint, "_metadata")).getModificationTime();
@@ -291,7 +346,7 @@ public class Jobs {
         }
     }
 
-    /** The newest complete one that an upgrade has taken, or null. */
+    /** The newest complete one that an upgrade has taken, the checkpoint that a repair has chosen, or null. */
     static String savepoint(String id) throws Exception {
         FileStatus newest = null;
         for (FileStatus directory : children(ROOT + "/upgrades/" + id)) {
@@ -300,7 +355,9 @@ public class Jobs {
             FileStatus found = files().getFileStatus(metadata);
             if (newest == null || found.getModificationTime() > newest.getModificationTime()) newest = found;
         }
-        return newest == null ? null : ROOT + "/upgrades/" + id + "/" + newest.getPath().getParent().getName();
+        if (newest != null) return ROOT + "/upgrades/" + id + "/" + newest.getPath().getParent().getName();
+        String repaired = ROOT + "/upgrades/" + id + "/_checkpoint";
+        return files().exists(new Path(repaired)) ? content(repaired) : null;
     }
 
     /** A resumption that has failed leaves a record that shares its jar. */
@@ -313,9 +370,7 @@ public class Jobs {
     }
 
     static List read(String id) throws Exception {
-        ByteArrayOutputStream bytes = new ByteArrayOutputStream();
-        copy(files().open(new Path(ROOT + "/jobs/" + id)), bytes);
-        List words = new ArrayList(Arrays.asList(bytes.toString("UTF-8").split("\0", -1)));
+        List words = new ArrayList(Arrays.asList(content(ROOT + "/jobs/" + id).split("\0", -1)));
         words.remove(words.size() - 1);
         return words;
     }
@@ -330,6 +385,16 @@ public class Jobs {
         return files().exists(new Path(directory)) ? files().listStatus(new Path(directory)) : new FileStatus[0];
     }
 
+    static String content(String path) throws Exception {
+        ByteArrayOutputStream bytes = new ByteArrayOutputStream();
+        copy(files().open(new Path(path)), bytes);
+        return bytes.toString("UTF-8");
+    }
+
+    static void write(String path, String text) throws Exception {
+        copy(new ByteArrayInputStream(text.getBytes("UTF-8")), create(path));
+    }
+
     static OutputStream create(String path) throws Exception {
         return files().create(new Path(path), FileSystem.WriteMode.OVERWRITE);
     }
@@ -342,12 +407,16 @@ public class Jobs {
 
     static FileSystem files() throws Exception {
         if (files == null) {
-            Configuration options = new Configuration();
-            for (String option : System.getenv("OPTIONS").split("\n")) options.setString(option.split("=", 2)[0], option.split("=", 2)[1]);
-            FileSystem.initialize(options, PluginUtils.createPluginManagerFromRootFolder(options));
+            FileSystem.initialize(options(), PluginUtils.createPluginManagerFromRootFolder(options()));
             files = new Path(ROOT).getFileSystem();
         }
         return files;
+    }
+
+    static Configuration options() {
+        Configuration options = new Configuration();
+        for (String option : System.getenv("OPTIONS").split("\n")) options.setString(option.split("=", 2)[0], option.split("=", 2)[1]);
+        return options;
     }
 
     static Map jobs() throws Exception {

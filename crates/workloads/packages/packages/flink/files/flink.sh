@@ -48,7 +48,7 @@ if [ "$verb" = taskmanager ]; then
         -Dtaskmanager.rpc.port="$PORT_RPC" -Dtaskmanager.data.port="$PORT_DATA" -Dtaskmanager.memory.process.size="$1m" \
         '-Dtaskmanager.numberOfTaskSlots={{taskmanager.slots}}' -Dtaskmanager.registration.timeout=30d "${flags[@]}"
 fi
-bash "$0" tidy ''
+bash "$0" repair ''
 exec $home/bin/jobmanager.sh start-foreground "$HOST" "$PORT_REST" -Djobmanager.rpc.address="$HOST" -Djobmanager.bind-host="$HOST" \
     -Dhigh-availability.jobmanager.port="$PORT_RPC" -Drest.address="$HOST" -Drest.bind-address="$HOST" -Drest.port="$PORT_REST" \
     -Dblob.server.port="$PORT_BLOB" -Djobmanager.memory.process.size=$(($1 > 1152 ? $1 - 384 : 768))m "${flags[@]}"
