@@ -70,4 +70,13 @@ with Cluster(agents=3) as cluster:
         retry("a write", 300, lambda: put(2))
         assert retry("the objects", 300, store.read) == {0, 1, 2}
     cluster.settle("seaweedfs")
+
+    print("A store that is removed hands its objects to the others.")
+    for _ in range(10):
+        retry("a write", 60, lambda: put(2))
+    cluster.run("package", "pod", "seaweedfs", "remove", "store", "0", "--delete-data", "--yes", "--timeout=10m")
+    retry("writes to the moved data", 120, lambda: [put(2) for _ in range(10)])
+    with cluster.power_cut(cluster.pod("seaweedfs", "store-1")["host"]):
+        assert retry("the objects", 300, store.read) == {0, 1, 2}
+    cluster.settle("seaweedfs")
     cluster.uninstall("seaweedfs")

@@ -58,12 +58,16 @@ has_data() { find /data -name '*.dat' -size +8c | grep -q .; }
 leave() {
     if [ ! -e /dev/shm/left ]; then
         registered
-        locked "volumeServer.evacuate -node=$HOST:$PORT_HTTP.$PORT_GRPC -apply" || exit
+        # An interrupted move leaves a surplus copy.
+        ! lacks_copies || locked 'volume.fix.replication -apply' || exit
+        # This command takes the store's name, and the next one its address.
+        locked "volumeServer.evacuate -node=$HOST:$PORT_HTTP -apply" || exit
         # From now on it gets no new data file.
         touch /dev/shm/left
-        locked "volumeServer.leave -node=$HOST:$PORT_HTTP.$PORT_GRPC" || exit
+        locked "volumeServer.leave -node=$HOST:$PORT_HTTP.$PORT_GRPC -apply" || exit
     fi
     sleep 5
+    [ -e /dev/shm/left ] || fail 'this store has restarted meanwhile'
     ! has_data || { touch /dev/shm/rejoin; fail 'this store has received new data meanwhile'; }
 }
 
@@ -101,12 +105,48 @@ start() {
     exec weed -logtostderr "$@"
 }
 
-# SeaweedFS never flushes what it receives through S3. A store that has left restarts if its removal is cancelled.
-attend() {
+# SeaweedFS never flushes what it receives through S3.
+flush() {
     while sleep 1; do
         find /data -type f -mmin -2 -exec sync {} + 2> /dev/null
         sync /data
-        [ ! -e /dev/shm/rejoin ] && [ -z "$(find /dev/shm -name left -mmin +1)" ] || kill $$
+    done
+}
+
+# Copies the log, and notes the last write that lacked a copy as `ID [STORE]`.
+relay_log() {
+    while IFS= read -r line; do
+        printf '%s\n' "$line" >&2
+        case $line in
+        *'] replicating operations ['*' is less than volume '*) line=${line#*' is less than volume '} && echo "${line%% *}" > /dev/shm/failed ;;
+        *' failed to write to replicas for volume '*) line=${line#*' for volume '} && line=${line%%]*} && echo "${line%%:*} ${line#*\[}" > /dev/shm/failed ;;
+        esac
+    done
+}
+
+# A store remembers for ten minutes where the other copies are, and its writes fail if one has moved since.
+remembers_wrongly() {
+    [ -s /dev/shm/failed ] && read -r id peer < /dev/shm/failed && rm /dev/shm/failed && survey &&
+        echo "$files" | awk -v id="$id" -v peer="$peer" -v wanted="$REPLICAS" '$2 == id { copies++; if ($1 == peer) holds = 1 } END { exit holds || copies < wanted }'
+}
+
+# Runs a store. It starts again to forget those places, or to return after its removal was cancelled.
+supervise() {
+    trap 'kill $server; wait $server; exit' TERM
+    rm -f /dev/shm/log && mkfifo /dev/shm/log
+    while :; do
+        rm -f /dev/shm/failed /dev/shm/left /dev/shm/rejoin
+        start "$@" 2> /dev/shm/log &
+        server=$!
+        relay_log < /dev/shm/log &
+        until [ -e /dev/shm/rejoin ] || [ -n "$(find /dev/shm -name left -mmin +1)" ] || (limit=3 remembers_wrongly); do
+            kill -0 $server 2> /dev/null || { wait $server; exit; }
+            sleep 1 &
+            wait $!
+        done
+        echo 'restarting the store, because it or a copy of its data has moved' >&2
+        kill $server
+        wait $server
     done
 }
 
@@ -119,9 +159,9 @@ own="-port=$PORT_HTTP -port.grpc=$PORT_GRPC -master=$MASTERS -concurrentUploadLi
 [ -e /dev/shm/weed.pem ] || printf %s "$CERTIFICATE" > /dev/shm/weed.pem
 case $verb in
 store)
-    attend &
+    flush &
     # A data file has 1/16 of the disk, up to 30 GB, and each bucket has one that is not full.
-    start volume $own -ip="$HOST" -dir=/data -rack="$1" -max=$(($2 / 30000 + 1000)) -preStopSeconds=0 -concurrentDownloadLimitMB=$((MEM / 8))
+    supervise volume $own -ip="$HOST" -dir=/data -rack="$1" -max=$(($2 / 30000 + 1000)) -preStopSeconds=0 -concurrentDownloadLimitMB=$((MEM / 8))
     ;;
 gateway)
     export WEED_POSTGRES2_HOSTNAME="${1%:*}" WEED_POSTGRES2_PORT="${1##*:}"
@@ -130,7 +170,7 @@ gateway)
     start s3 $(printf -- '-%s ' $s3) -ip.bind="$HOST" -filer="$filer"
     ;;
 single)
-    attend &
+    flush &
     start server -s3 $(printf -- '-s3.%s ' $s3) -ip="$HOST" -dir=/data -disableHttp -filer.port="$PORT_HTTP" -filer.port.grpc="$PORT_GRPC" -filer.tusBasePath= \
         -master.port="$PORT_MASTER" -master.port.grpc="$PORT_MASTERGRPC" -master.peers=none -master.dir=/tmp \
         -master.volumeSizeLimitMB=$(($1 / 16 < 30000 ? $1 / 16 : 30000)) -volume.port="$PORT_DATA" -volume.port.grpc="$PORT_DATAGRPC" \
