@@ -1,14 +1,15 @@
-"""The packages of release 0.4 keep their data, passwords and ports through an upgrade. Further arguments select packages."""
+"""The packages of releases 0.4 and 0.5 keep their data, passwords and ports through an upgrade. Further arguments select packages."""
 
 import shlex
 import subprocess
 import sys
+from itertools import product
 from pathlib import Path
 from typing import Any
 
 from cluster import Cluster
 
-RELEASE = "7ff36387"
+RELEASES = ["53f72685", "7ff36387"]
 KEYSPACE = "CREATE KEYSPACE k WITH replication = {'class': 'NetworkTopologyStrategy', 'replication_factor': 1}"
 # The options, a command that stores the word `kept`, and one that prints it.
 SYSTEMS = {
@@ -21,6 +22,8 @@ SYSTEMS = {
         "cqlsh -e 'SELECT v FROM k.t'",
     ),
     "hdfs": ("data.count=2", "dfs -put - /t", "dfs -cat /t"),
+    "zookeeper": ("mem=512", "cli create /t kept", "cli get /t"),
+    "influxdb": ("mem=512", "query 'CREATE DATABASE kept'", "query 'SHOW DATABASES'"),
 }
 
 
@@ -34,16 +37,19 @@ with Cluster() as cluster:
         detail = cluster.json("package", "show", name)
         return detail["secrets"], [(pod["volume"], pod["address"], pod["ports"]) for pod in detail["pods"]]
 
-    paths = git("ls-tree", "-dr", "--name-only", RELEASE).decode().split()
-    for name in sys.argv[3:] or SYSTEMS:
-        (option, write, read), path = SYSTEMS[name], next(path for path in paths if path.endswith(f"packages/packages/{name}"))
-        subprocess.run(["tar", "-xC", str(cluster.dir)], input=git("archive", RELEASE, path), check=True)
-        cluster.install(str(cluster.dir / path), option)
+    for release, name in product(RELEASES, sys.argv[3:] or SYSTEMS):
+        (option, write, read), path = SYSTEMS[name], f"crates/workloads/packages/packages/{name}"
+        if (release, name) == ("7ff36387", "zookeeper"):
+            continue
+        (cluster.dir / release).mkdir(exist_ok=True)
+        subprocess.run(["tar", "-xC", str(cluster.dir / release)], input=git("archive", release, path), check=True)
+        cluster.install(str(cluster.dir / release / path), option)
         cluster.run(name, *shlex.split(write), text="kept\n")
-        before = identity(name)
+        before, options = identity(name), cluster.json("package", "show", name)["options"]
         cluster.run("package", "upgrade", name, "--yes", "--timeout=15m")
         detail = cluster.json("package", "show", name)
-        assert detail["revision"] == 2 and not detail["options"].get("failover") and not detail["options"].get("racks"), detail
+        assert detail["revision"] == 2, detail
+        assert all(bool(detail["options"].get(key)) == bool(options.get(key)) for key in ("failover", "racks", "auth")), detail
         secrets, places = identity(name)
         assert before[0].items() <= secrets.items() and places == before[1]
         assert "kept" in cluster.run(name, *shlex.split(read))

@@ -24,10 +24,7 @@ const SHARED: [(&str, &[&str]); 18] = [
     ("kafka-controllers", &["kafka"]),
     ("kafka-machines", &["kafka"]),
     ("cassandra-upkeep", &["cassandra"]),
-    (
-        "released",
-        &["cassandra", "flink", "hdfs", "kafka", "postgresql-15", "redis", "seaweedfs", "zookeeper"],
-    ),
+    ("released", &["cassandra", "hdfs", "influxdb", "kafka", "postgresql-15", "redis", "zookeeper"]),
     ("postgresql", &["postgresql-15"]),
     ("spark-s3", &["postgresql", "seaweedfs", "spark"]),
     ("kafka-auth", &["kafka"]),

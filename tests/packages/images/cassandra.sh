@@ -5,6 +5,7 @@ account cassandra 999 /home/cassandra /var/lib/cassandra /var/log/cassandra /etc
 maven /opt/cassandra/lib org.apache.cassandra:cassandra-all:5.0.9
 pip install --quiet --disable-pip-version-check --root-user-action ignore --target "$root/opt/cassandra/pylib" \
     --python-version 3.11 --only-binary :all: cqlsh==6.2.2
+ln -s /var/lib/cassandra "$root/opt/cassandra/data"
 # The Maven artifact has no launchers.
 java='java -XX:TieredStopAtLevel=1 -cp "/opt/cassandra/lib/*"'
 for package in java.base/jdk.internal.misc java.base/jdk.internal.ref java.base/sun.nio.ch java.base/java.io \
