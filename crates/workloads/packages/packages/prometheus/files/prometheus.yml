@@ -41,6 +41,8 @@ scrape_configs:
   # The services that have the label prometheus.io/scrape. They get no token, and cannot pose as the cluster.
   - job_name: services
     follow_redirects: false
+    # Prometheus 3 otherwise refuses a page without its content type, such as a plain file.
+    fallback_scrape_protocol: PrometheusText0.0.4
     sample_limit: 100000
     metric_relabel_configs:
       - {source_labels: [__name__], regex: "proffer_.*", action: drop}
