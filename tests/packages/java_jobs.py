@@ -8,7 +8,8 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 REPOSITORY = HERE.parents[1] / "target/xtask/images/maven"
 FLINK = [f"org.apache.flink:flink-{part}:2.3.0" for part in ("streaming-java", "runtime", "core", "core-api")]
-SPARK = ["org.apache.spark:spark-core_2.13:4.3.0", "org.apache.spark:spark-common-utils_2.13:4.3.0", "org.scala-lang:scala-library:2.13.16"]
+SPARK = [f"org.apache.spark:spark-{part}_2.13:4.3.0" for part in ("core", "common-utils", "common-utils-java")]
+SPARK += ["org.scala-lang:scala-library:2.13.16"]
 
 
 def download(artifact: str) -> Path:
