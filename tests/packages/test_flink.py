@@ -37,6 +37,9 @@ with Cluster() as cluster:
     assert failed.returncode == 1, failed
     cluster.settle("flink")
     job = tally.check()["job"]
+    failed = cluster.call("package", "upgrade", "flink", '--set=settings=["state.backend.type=rocksbd"]')
+    assert failed.returncode == 1 and "rocksbd" in failed.stderr, failed
+    cluster.settle("flink")
     assert {"id": job, "state": "RUNNING", "name": "tally"} in cluster.json("flink", "list")["jobs"]
     assert {"key": "pipeline.name", "value": "a 'b' $c"} in tally.rest("/jobmanager/config")
 
@@ -77,8 +80,6 @@ with Cluster() as cluster:
     tally.submit(f"--from={savepoint}")
     tally.check()
     cluster.run("package", "pod", "flink", "replace", "coordinator", "0", "--accept-data-loss", "--delete-data", "--yes")
-    # As in the manual's case, where it keeps failing.
-    cluster.kill("flink", "jobmanager-0")
     cluster.settle("flink")
     assert cluster.json("flink", "list")["jobs"] == [] and "sum 55\n" in cluster.run(*run, "10")
     cluster.uninstall("flink")

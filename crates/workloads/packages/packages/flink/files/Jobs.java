@@ -6,12 +6,15 @@ import org.apache.flink.core.fs.FileStatus;
 import org.apache.flink.core.fs.FileSystem;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.core.plugin.PluginUtils;
+import org.apache.flink.runtime.executiongraph.failover.RestartBackoffTimeStrategyFactoryLoader;
 import org.apache.flink.runtime.state.RetrievableStreamStateHandle;
+import org.apache.flink.runtime.state.StateBackendLoader;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.ObjectMapper;
 import org.apache.flink.shaded.zookeeper3.org.apache.zookeeper.KeeperException;
 import org.apache.flink.shaded.zookeeper3.org.apache.zookeeper.ZKUtil;
 import org.apache.flink.shaded.zookeeper3.org.apache.zookeeper.ZooKeeper;
+import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 
 /**
  * The package's commands and hooks. A job of `submit` has a record, jobs/ID, with its jar, its savepoint and its
@@ -33,6 +36,7 @@ public class Jobs {
             if (verb.equals("stop")) stop(args[2], args[3]);
             if (verb.equals("rescale")) rescale(args[2], args[3], args[4]);
             if (verb.equals("repair")) repair();
+            if (verb.equals("suspend") && args[2].equals(System.getenv("IMAGE"))) check(Arrays.asList(args).subList(3, args.length));
             if (verb.equals("suspend")) suspendAll(!args[2].equals(System.getenv("IMAGE")));
             if (verb.equals("resume")) requireNone(resumeAll());
             // A failed hook would keep the pod from running `cancel`.
@@ -223,6 +227,16 @@ public class Jobs {
         } catch (IOException error) {
             throw new IOException(error.getMessage() + "\nit continues with its previous parallelism as " + resume(id, null));
         }
+    }
+
+    /** Flink reads these settings only when a job starts, which would be after the running ones have stopped. */
+    static void check(List settings) throws Exception {
+        Configuration options = new Configuration();
+        for (Object setting : settings) options.setString(((String) setting).split("=", 2)[0], ((String) setting).split("=", 2)[1]);
+        new StreamExecutionEnvironment(options);
+        RestartBackoffTimeStrategyFactoryLoader.createRestartBackoffTimeStrategyFactory(options, options, true);
+        // A class can be in a job's jar.
+        if (!options.getString("state.backend.type", "").contains(".")) StateBackendLoader.loadStateBackendFromConfig(options, Configuration.class.getClassLoader(), null);
     }
 
     /** With the same image, a job that cannot be stopped continues from its last checkpoint instead. */

@@ -15,6 +15,7 @@ export IMAGE='{{image}}' ROOT="s3a://$bucket/{{package.domain}}" FLINK_PLUGINS_D
 # It covers all options of the TaskManagers, so that the JobManagers restart after them.
 export RELEASE=$({ echo "$IMAGE {{package.version}} {{taskmanager.mem}} {{taskmanager.slots}}"; cat /etc/proffer/settings; } | cksum | cut -d ' ' -f 1)
 
+# ZooKeeper refuses the clients of its predecessor, so they restart when this changes: {{#pods.coordinator}}{{generated.instance}}{{/pods.coordinator}}
 options=(
     high-availability.type=zookeeper 'high-availability.cluster-id={{package.domain}}' high-availability.storageDir="$ROOT/ha"
     'high-availability.zookeeper.quorum={{zookeeper}}{{^zookeeper}}{{#pods.coordinator}}{{host}}:{{ports.client}}{{/pods.coordinator}}{{/zookeeper}}'
