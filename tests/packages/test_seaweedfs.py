@@ -1,8 +1,10 @@
-"""A key reaches only its bucket, the other ports serve nobody, and objects survive more replicas and the loss of a machine."""
+"""A key is refused for other buckets, the other ports serve nobody, and objects survive more replicas and the loss of a machine."""
 
 import re
 import sys
+import time
 import urllib.error
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -72,11 +74,26 @@ with Cluster(agents=3) as cluster:
     cluster.settle("seaweedfs")
 
     print("A store that is removed hands its objects to the others.")
-    for _ in range(10):
-        retry("a write", 60, lambda: put(2))
-    cluster.run("package", "pod", "seaweedfs", "remove", "store", "0", "--delete-data", "--yes", "--timeout=10m")
-    retry("writes to the moved data", 120, lambda: [put(2) for _ in range(10)])
+    written = {0, 1, 2}
+
+    def write_more() -> None:
+        retry("a write", 120, lambda: put(len(written)))
+        written.add(len(written))
+        time.sleep(0.5)
+
+    def has_equal_copies() -> bool:
+        files = re.findall(r"volume Id:(\d+),.* FileCount:(\d+)", cluster.run("seaweedfs", "shell", "volume.list"))
+        return all(files.count(file) == 2 for file in files)
+
+    with ThreadPoolExecutor() as pool:
+        removal = pool.submit(cluster.run, "package", "pod", "seaweedfs", "remove", "store", "0", "--delete-data", "--yes", "--timeout=10m")
+        while not removal.done():
+            write_more()
+        removal.result()
+    for _ in range(20):
+        write_more()
+    until("two copies of each write", has_equal_copies)
     with cluster.power_cut(cluster.pod("seaweedfs", "store-1")["host"]):
-        assert retry("the objects", 300, store.read) == {0, 1, 2}
+        assert retry("the objects", 300, store.read) == written
     cluster.settle("seaweedfs")
     cluster.uninstall("seaweedfs")

@@ -18,12 +18,13 @@ admin() {
 }
 locked() { (limit=3600 admin lock "$@" unlock); }
 
+pages() { for master in $(echo "$MASTERS" | tr , ' '); do timeout 3 wget -Y off -qO- "http://${master%.*}/ui/index.html" 2> /dev/null; done; }
+
 # Sets $files to lines of `STORE ID REPLICATION`, and $stores to the registered stores.
 survey() {
     topology=$(admin volume.list) || exit
     # That list leaves out the empty stores.
-    stores=$(for master in $(echo "$MASTERS" | tr , ' '); do timeout 3 wget -Y off -qO- "http://${master%.*}/ui/index.html" 2> /dev/null; done |
-        sed -n 's|.*<a href="http://\([^/]*\)/ui/index.html">.*|\1|p' | sort -u)
+    stores=$(pages | sed -n 's|.*<a href="http://\([^/]*\)/ui/index.html">.*|\1|p' | sort -u)
     files=$(echo "$topology" | awk -F '[ ,:]+' '$2 == "DataNode" { store = $3 ":" $4 } $2 == "volume" && $3 == "Id" { print store, $4, $8 }')
 }
 
@@ -48,6 +49,10 @@ repair() {
             ! lacks_copies || fail "some data does not have $REPLICAS copies yet; each needs a store with room in another failure domain"
         fi
     fi
+    synchronize
+}
+
+synchronize() {
     [ "$REPLICAS" != 1 ] || return 0
     report=$(locked 'volume.check.disk -apply -nonRepairThreshold=1') || exit
     ! echo "$report" | grep 'failed to sync' >&2
@@ -56,20 +61,21 @@ repair() {
 has_data() { find /data -name '*.dat' -size +8c | grep -q .; }
 
 leave() {
-    if [ ! -e /dev/shm/left ]; then
-        registered
-        # An interrupted move leaves a surplus copy.
-        ! lacks_copies || locked 'volume.fix.replication -apply' || exit
-        # This command takes the store's name, and the next one its address.
-        locked "volumeServer.evacuate -node=$HOST:$PORT_HTTP -apply" || exit
-        # From now on it gets no new data file.
-        touch /dev/shm/left
-        locked "volumeServer.leave -node=$HOST:$PORT_HTTP.$PORT_GRPC -apply" || exit
-    fi
-    sleep 5
-    [ -e /dev/shm/left ] || fail 'this store has restarted meanwhile'
-    ! has_data || { touch /dev/shm/rejoin; fail 'this store has received new data meanwhile'; }
+    registered
+    # An interrupted move leaves a surplus copy.
+    ! lacks_copies || locked 'volume.fix.replication -apply' || exit
+    # First a dry run, because writes would stop if the other stores were too few.
+    evacuate="volumeServer.evacuate -node=$HOST:$PORT_HTTP"
+    locked "$evacuate" > /dev/null || exit
+    while kill -0 $$ && touch /dev/shm/leaving; do sleep 5; done > /dev/null 2>&1 &
+    until [ -e /dev/shm/closed ]; do sleep 1; done
+    registered
+    locked "$evacuate -apply" || exit
+    ! has_data || fail 'this store has received new data meanwhile'
 }
+
+# A store that claims to be full gets no writes. That ends two minutes after its removal was cancelled.
+closing_flag() { [ -z "$(find /dev/shm -name leaving -mmin -2)" ] || echo -minFreeSpace=100; }
 
 print_key() {
     if [ "$3" = true ]; then
@@ -113,40 +119,60 @@ flush() {
     done
 }
 
-# Copies the log, and notes the last write that lacked a copy as `ID [STORE]`.
+# Copies the log, and notes the last data file for which a write knew too few copies.
 relay_log() {
     while IFS= read -r line; do
         printf '%s\n' "$line" >&2
-        case $line in
-        *'] replicating operations ['*' is less than volume '*) line=${line#*' is less than volume '} && echo "${line%% *}" > /dev/shm/failed ;;
-        *' failed to write to replicas for volume '*) line=${line#*' for volume '} && line=${line%%]*} && echo "${line%%:*} ${line#*\[}" > /dev/shm/failed ;;
-        esac
+        case $line in *'] replicating operations ['*) line=${line#*' is less than volume '} && echo "${line%% *}" > /dev/shm/short ;; esac
     done
 }
 
-# A store remembers for ten minutes where the other copies are, and its writes fail if one has moved since.
+# For ten minutes after a write, a store remembers where the other copies of that data file are. If one moves meanwhile,
+# further writes fail, or succeed without it.
 remembers_wrongly() {
-    [ -s /dev/shm/failed ] && read -r id peer < /dev/shm/failed && rm /dev/shm/failed && survey &&
-        echo "$files" | awk -v id="$id" -v peer="$peer" -v wanted="$REPLICAS" '$2 == id { copies++; if ($1 == peer) holds = 1 } END { exit holds || copies < wanted }'
+    page=$(pages | sed -n '/<a href="http:.*\/ui\/index.html">/,$p' | md5sum) short=$(cat /dev/shm/short 2> /dev/null)
+    [ "$page" != "$(cat /dev/shm/page)" ] || [ -n "$short" ] || return 1
+    survey && echo "$page" > /dev/shm/page && rm -f /dev/shm/short
+    { echo "$files" | sed 's/^/now /'; find /data -name '*.dat' -mmin -11 -newer /dev/shm/started | sed 's/.*[/_]/written - /; s/.dat$//'; cat /dev/shm/places; } |
+        awk -v short="$short" -v wanted="$REPLICAS" '
+            $1 == "now" && NF > 1 { copies[$3]++; holds[$2, $3] = 1; print "before", $2, $3 }
+            $1 == "written" { written[$3] = 1 }
+            $1 == "before" && $3 in written && !(($2, $3) in holds) { print; if (copies[$3] >= wanted) moved = 1 }
+            END { exit !(moved || copies[short] >= wanted) }' > /dev/shm/places.new
+    set -- $?
+    mv /dev/shm/places.new /dev/shm/places
+    return "$1"
 }
 
-# Runs a store. It starts again to forget those places, or to return after its removal was cancelled.
+# Copies what was written in the seconds before such a move was noticed.
+reconcile() {
+    while sleep 5; do
+        ! rm /dev/shm/diverged 2> /dev/null || (registered && synchronize) || touch /dev/shm/diverged
+    done
+}
+
+# Runs a store. It starts again to forget those places, and when its removal begins or is cancelled.
 supervise() {
     trap 'kill $server; wait $server; exit' TERM
     rm -f /dev/shm/log && mkfifo /dev/shm/log
+    reconcile &
     while :; do
-        rm -f /dev/shm/failed /dev/shm/left /dev/shm/rejoin
-        start "$@" 2> /dev/shm/log &
+        rm -f /dev/shm/short /dev/shm/closed
+        : > /dev/shm/page && : > /dev/shm/places && touch /dev/shm/started
+        closing=$(closing_flag)
+        [ -z "$closing" ] || touch /dev/shm/closed
+        start "$@" $closing 2> /dev/shm/log &
         server=$!
         relay_log < /dev/shm/log &
-        until [ -e /dev/shm/rejoin ] || [ -n "$(find /dev/shm -name left -mmin +1)" ] || (limit=3 remembers_wrongly); do
+        until [ "$(closing_flag)" != "$closing" ] || { [ -z "$closing" ] && [ "$REPLICAS" != 1 ] && (limit=5 && remembers_wrongly); }; do
             kill -0 $server 2> /dev/null || { wait $server; exit; }
-            sleep 1 &
+            sleep 2 &
             wait $!
         done
-        echo 'restarting the store, because it or a copy of its data has moved' >&2
+        echo 'restarting the store, because data moves between the stores' >&2
         kill $server
         wait $server
+        [ -n "$closing$(closing_flag)" ] || touch /dev/shm/diverged
     done
 }
 
