@@ -444,6 +444,13 @@ def major(cluster: Cluster) -> None:
     assert "major revert" in cluster.call(db.name, "major", "upgrade", "postgres:15").stderr
     assert cluster.call(db.name, "major", "revert", "postgres:15").returncode == 2
     runs("18", "pg.v15")
+    converted, other = (cluster.pod(db.name, name)["index"] for name in (db.primary(), db.standby()))
+    cluster.run(db.name, "switchover", str(other))
+    refused = cluster.call(db.name, "major", "revert", "postgres:15", "--yes")
+    assert refused.returncode != 0 and "switchover" in refused.stderr, refused
+    cluster.settle(db.name)
+    cluster.run(db.name, "switchover", str(converted))
+    runs("18", "pg.v15")
     cluster.run(db.name, "major", "revert", "postgres:15", "--yes")
     db.commits = commits
     runs("15", "pg.v18")

@@ -95,11 +95,13 @@ check_major() {
             pause 5
         done
         # A standby's copy from an earlier change is outdated twice, and the primary has its own.
+        # This one may lack commits, so it is never reverted to.
+        touch "$PGDATA/proffer_behind" && sync "$PGDATA" || exit
         rm -rf "$PGDATA.v$old" && mv -T "$PGDATA" "$PGDATA.v$old" && sync "${PGDATA%/*}" || exit
     elif [ "$(cat "$unused" 2> /dev/null)" = "$own" ] && [ -d "$PGDATA.v$own" ]; then
         exchange "$old" "$PGDATA.v$own"
         delete_version "$PGDATA" "$old" && rm -rf "$PGDATA.v$old"
-    elif [ "$count" = 0 ] && $REVERT && [ -d "$PGDATA.v$own" ]; then
+    elif [ "$count" = 0 ] && $REVERT && [ -d "$PGDATA.v$own" ] && [ ! -e "$PGDATA.v$own/proffer_behind" ]; then
         exchange "$old" "$PGDATA.v$own"
     elif [ "$count" = 0 ] && [ -d /mnt/old/usr ] && ((old < own)); then
         upgrade_major "$old" "$own" "$@"
