@@ -72,6 +72,9 @@ leave() {
     registered
     locked "$evacuate -apply" || exit
     ! has_data || fail 'this store has received new data meanwhile'
+    # By then the other stores have noticed the last move.
+    sleep 10
+    synchronize
 }
 
 # A store that claims to be full gets no writes. That ends two minutes after its removal was cancelled.
