@@ -99,6 +99,8 @@ pub(crate) struct PodType {
     pub once: Vec<Argument>,
     pub ready: Option<Check>,
     pub health: Option<Check>,
+    /// In seconds.
+    pub health_grace: Option<u32>,
     pub stop: Stop,
     pub open_files: Option<u64>,
     pub secrets: BTreeMap<String, String>,

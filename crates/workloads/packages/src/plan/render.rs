@@ -22,7 +22,7 @@ use crate::plan::{Installation, PodId, Release};
 const GRACE_SECONDS: u32 = 30;
 const HOOK_SECONDS: u32 = 60;
 /// A JVM on a busy node can take a minute to start.
-const HEALTH_GRACE_MS: u64 = 120_000;
+const HEALTH_GRACE_SECONDS: u32 = 120;
 /// Stored in the volume, so the fact survives whatever happens to the masters, and moves with a backup.
 const ONCE_MARKER: &str = ".proffer-once";
 /// The bits of a fingerprint from this one on are those of `follower_env`, and 0 without it.
@@ -196,7 +196,8 @@ impl<'a> Renderer<'a> {
         }
         if let Some(health) = &definition.health {
             let check = check("health", health, 10.0, &ports, context)?;
-            spec.health = Some(HealthCheck { check, grace_ms: HEALTH_GRACE_MS, failures: 3 });
+            let grace_ms = u64::from(definition.health_grace.unwrap_or(HEALTH_GRACE_SECONDS)) * 1_000;
+            spec.health = Some(HealthCheck { check, grace_ms, failures: 3 });
         }
 
         let container = &mut spec.container;

@@ -31,10 +31,11 @@ impl Installation {
             !plan.keep_options.is_empty()
                 || !plan.fixed.is_empty()
                 || !plan.sizes.is_empty()
+                || plan.pod.values().any(|it| it.health_grace.is_some())
                 || plan.generate.values().any(|kind| *kind == Generated::Certificate)
         }) {
             return Some((
-                "plans with `keep_options`, `fixed`, `sizes` or a certificate",
+                "plans with `keep_options`, `fixed`, `sizes`, `health_grace` or a certificate",
                 proffer_types::level::V0_6,
             ));
         }

@@ -231,3 +231,15 @@ fn orders_that_do_not_apply_are_refused() {
     assert!(matches!(cluster.candidate(LOG, json!({})), Err(Error::Conflict(_))));
     assert!(matches!(cluster.installed().rollback(0), Err(Error::Conflict(_))));
 }
+
+#[test]
+fn a_plan_can_give_its_pods_longer_to_start() {
+    for (key, grace_ms) in [("", 120_000), ("health_grace = 600", 600_000)] {
+        let plan = format!(
+            "[pod.web]\ncpus = 0.1\nmem = 32\nargv = ['web']\nhealth = {{ command = ['true'] }}\n{key}"
+        );
+        let mut cluster = Cluster::new(1);
+        let health = cluster.install(&plan, json!({})).task("web-0").1.spec.health.clone();
+        assert_eq!(health.map(|it| it.grace_ms), Some(grace_ms));
+    }
+}
