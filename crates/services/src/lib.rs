@@ -30,7 +30,6 @@ mod store;
 pub mod task_spec;
 mod tasks;
 mod teardown;
-mod tls;
 
 pub use edge::{EdgeStatus, run_router};
 pub use event::{About, Event};

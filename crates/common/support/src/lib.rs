@@ -8,4 +8,6 @@ pub mod http;
 pub mod low_disk;
 pub mod settings;
 pub mod telemetry;
+#[cfg(feature = "tls")]
+pub mod tls;
 pub mod used_dirs;

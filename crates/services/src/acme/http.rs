@@ -15,7 +15,7 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::tls::{connector, is_unknown_issuer};
+use proffer_support::tls::{connector, is_unknown_issuer};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// A certificate chain must also fit a secret.

@@ -21,7 +21,7 @@ use url::{Position, Url};
 
 use super::render::{self, Origin};
 use super::subscriber::{AFTER_MS, Message};
-use crate::tls::{connector, is_unknown_issuer};
+use proffer_support::tls::{connector, is_unknown_issuer};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const ALERTS_PATH: &str = "/api/v2/alerts";

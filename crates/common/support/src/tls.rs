@@ -9,7 +9,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 
 /// Trusts the machine's CA certificates, and those in the PEM text `ca`, which errors call `name`. Blocks.
-pub(crate) fn connector(ca: &str, name: &str) -> anyhow::Result<TlsConnector> {
+pub fn connector(ca: &str, name: &str) -> anyhow::Result<TlsConnector> {
     let (mut roots, damaged) = (RootCertStore::empty(), || format!("{name} is damaged"));
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     for certificate in CertificateDer::pem_slice_iter(ca.as_bytes()) {
@@ -21,7 +21,8 @@ pub(crate) fn connector(ca: &str, name: &str) -> anyhow::Result<TlsConnector> {
     Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()).into())
 }
 
-pub(crate) fn is_unknown_issuer(error: &std::io::Error) -> bool {
+/// Whether a handshake failed because no trusted CA has signed the server's certificate.
+pub fn is_unknown_issuer(error: &std::io::Error) -> bool {
     let inner = error.get_ref().and_then(|it| it.downcast_ref());
     matches!(inner, Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)))
 }
