@@ -12,8 +12,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use proffer_records::AuditLine;
 use proffer_records::text::time;
-use proffer_registry::{Change, Registry};
+use proffer_registry::{AccessChange, Change, Registry};
 use proffer_types::access::Permission;
+use proffer_types::access::provider::{ProviderOrder, claims_text};
 use proffer_types::access::{AccessOrder, Action};
 use proffer_types::call::Call;
 use proffer_types::claim::ClaimOrder;
@@ -38,6 +39,18 @@ const LOCAL_PER_SECOND: u32 = 10;
 pub(crate) fn line(index: u64, cell: CellTag, entry: &Entry, changes: &[Change]) -> Option<AuditLine> {
     let by_somebody = !matches!(entry.caller.kind, CallerKind::Master | CallerKind::Agent);
     let (action, object) = match &entry.command {
+        Command::ChangeAccess { order: AccessOrder::Provider(order), .. }
+            if let ProviderOrder::Renew { token, .. } = **order =>
+        {
+            let account = changes.iter().find_map(|change| match change {
+                Change::Access(AccessChange::GrantsDerived { account, .. }) => Some(account),
+                _ => None,
+            })?;
+            (
+                Permission::ChangeAccess,
+                format!("the provider reports other claims for {account}, token {token}"),
+            )
+        }
         Command::ChangeAccess { order, .. } => {
             let (action, object) = access(order, cell);
             (Permission::from(action), object)
@@ -192,6 +205,18 @@ fn access(order: &AccessOrder, cell: CellTag) -> (Action, String) {
             agent.hostname, agent.address, agent.key
         )),
         AccessOrder::FinishRestore => change("finish restore".into()),
+        AccessOrder::Provider(order) => change(match &**order {
+            ProviderOrder::Put(it) => format!("provider {} is {} for {}", it.name, it.issuer, it.audience),
+            ProviderOrder::Remove { provider } => format!("remove provider {provider}"),
+            ProviderOrder::SetRule { provider, rule, present } => {
+                let verb = if *present { "grant" } else { "withdraw" };
+                format!("{verb} {} for {} of provider {provider}", rule.grant, claims_text(&rule.claims))
+            }
+            ProviderOrder::SignIn { account, issuer, token, proof, .. } => {
+                format!("sign in {account} with token {}: {issuer} {proof}", token.id)
+            }
+            ProviderOrder::Renew { token, .. } => format!("renew token {token}"),
+        }),
         AccessOrder::Audited { action, object } => (*action, object.clone()),
     }
 }

@@ -20,6 +20,7 @@ pub mod replica;
 pub mod scaling;
 pub mod security;
 pub mod serve;
+mod sign_in;
 mod stopwatch;
 
 use proffer_queries::{events, explain, rows, seen};

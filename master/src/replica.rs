@@ -461,6 +461,8 @@ fn may_affect_connections(change: &Change) -> bool {
             | AccessChange::NodeJoined { .. }
             | AccessChange::AgentBound { .. }
             | AccessChange::FrameworkTaken { .. }
+            | AccessChange::SignedIn { .. }
+            | AccessChange::SessionRenewed
             | AccessChange::SecretPut { .. }
             | AccessChange::SecretResealed { .. }
             | AccessChange::Audited { .. },

@@ -14,6 +14,7 @@ pub(crate) mod job;
 pub(crate) mod monitor;
 pub(crate) mod network;
 pub(crate) mod package;
+pub(crate) mod provider;
 mod read;
 pub(crate) mod reset;
 pub(crate) mod role;

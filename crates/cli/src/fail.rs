@@ -149,7 +149,7 @@ fn code_of(refused: &Refused) -> Code {
         // The call itself is right, and may succeed later.
         _ if matches!(
             ErrorReason::from_name(&refused.reason),
-            Some(ErrorReason::AgentUnreachable | ErrorReason::ConnectionLost)
+            Some(ErrorReason::AgentUnreachable | ErrorReason::ConnectionLost | ErrorReason::ProviderFailed)
         ) =>
         {
             Code::Unavailable

@@ -60,6 +60,11 @@ impl Credentials {
         })
     }
 
+    /// For somebody who has yet to sign in.
+    pub(crate) fn anonymous(pin: Pin) -> Self {
+        Self { tls: Client::new(Trust::pin(pin)), key: None, bearer: None, relayed_from: None, network: None }
+    }
+
     /// The key of a node, or of a master for root on its machine.
     pub fn node(trust: Trust, key: &Arc<proffer_identity::Credentials>) -> Self {
         let (tls, key) = (Client::node(trust, key), Some(Arc::clone(key)));

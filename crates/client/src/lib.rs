@@ -68,6 +68,8 @@ pub mod scaling;
 pub mod scheduler;
 pub mod sealed;
 pub mod settings;
+#[doc(hidden)]
+pub mod sign_in;
 mod store;
 pub mod volumes;
 

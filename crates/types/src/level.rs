@@ -87,6 +87,7 @@ impl Command {
                 AccessOrder::PutMachine(_)
                 | AccessOrder::NoteUnknownAgent(_)
                 | AccessOrder::FinishRestore => V0_4,
+                AccessOrder::Provider(_) => V0_6,
                 _ => ACCESS,
             },
             Self::Claim { order: ClaimOrder::Move { .. }, .. }

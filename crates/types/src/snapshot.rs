@@ -110,6 +110,8 @@ pub struct AccessMeta {
     pub machines: Vec<MachineRecord>,
     /// `Some` from the restore of a secured cluster until an operator finishes it.
     pub unknown_agents: Option<Vec<UnknownAgent>>,
+    /// By name.
+    pub providers: Vec<crate::access::provider::Provider>,
 }
 
 /// A framework's session.

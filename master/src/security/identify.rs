@@ -77,7 +77,9 @@ impl Party {
 
     /// Whether both have proved the same.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
-        self.caller == other.caller && self.key == other.key && self.token == other.token
+        self.caller == other.caller
+            && self.key == other.key
+            && self.token.map(|it| it.0) == other.token.map(|it| it.0)
     }
 
     /// Whether the same proof would still give the same rights.
@@ -95,14 +97,15 @@ impl Party {
                 !revoked && is_proven
             }
             CallerKind::Account => {
-                let Some((token, until)) = self.token else { return false };
-                let Some((account, _)) = access.account_of_token(token) else { return false };
+                let Some((token, _)) = self.token else { return false };
+                // The stored expiry counts, because a session's is renewed.
+                let Some((account, stored)) = access.account_of_token(token) else { return false };
                 // An account also changes when somebody signs in with it, which takes nothing away from its programs.
                 let keeps = match &self.rights {
                     Rights::Granted(grants) => grants.iter().all(|grant| account.grants.contains(grant)),
                     _ => false,
                 };
-                keeps && !until.is_some_and(|until| until.has_come(now))
+                keeps && !stored.until.is_some_and(|until| until.has_come(now))
             }
         }
     }
@@ -122,6 +125,10 @@ pub(crate) enum Stranger {
     UnknownToken(TokenId),
     #[error("the token {0} has expired: ask an administrator for a new one")]
     Ended(TokenId),
+    #[error(
+        "the session {0} has ended, or its identity provider has not confirmed it: sign in again with `proffer login`"
+    )]
+    SessionEnded(TokenId),
     #[error("the token {token} is not valid from address {from}")]
     WrongAddress { token: TokenId, from: IpAddr },
     #[error("a request must authenticate with either a client certificate or a token, not both")]
@@ -223,7 +230,11 @@ fn account(access: &Access, text: &str, shown: &Shown<'_>) -> Result<Party, Stra
     let known = access.account_of_token(token.id()).filter(|(_, stored)| token.has_secret(&stored.secret));
     let (account, stored) = known.ok_or_else(|| Stranger::UnknownToken(token.id()))?;
     if stored.until.is_some_and(|until| until.has_come(shown.now)) {
-        return Err(Stranger::Ended(stored.id));
+        return Err(if stored.session.is_some() {
+            Stranger::SessionEnded(stored.id)
+        } else {
+            Stranger::Ended(stored.id)
+        });
     }
     if !stored.from.is_empty() && !stored.from.iter().any(|network| network.contains(shown.from)) {
         return Err(Stranger::WrongAddress { token: stored.id, from: shown.from });
@@ -272,6 +283,7 @@ mod tests {
             until: None,
             from: Network::new(address(7), 32).into_iter().collect(),
             browser: true,
+            session: None,
         };
         order(&mut registry, AccessOrder::AddToken { account: "ops".into(), token: stored });
         let admit = |key| AccessOrder::Admit {
@@ -355,7 +367,8 @@ mod tests {
 
         let another = Token::new(Kind::Account, Pin([0; 16]));
         let (id, secret) = (another.id(), another.secret_hash());
-        let stored = AccountToken { id, secret, until: None, from: Vec::new(), browser: false };
+        let stored =
+            AccountToken { id, secret, until: None, from: Vec::new(), browser: false, session: None };
         order(&mut registry, AccessOrder::AddToken { account: "ops".into(), token: stored });
         assert!(stands(&registry));
         let mut without = registry.clone();

@@ -363,6 +363,12 @@ impl Keeper {
         }
     }
 
+    /// The same keys without asking the leader, and so also on a follower.
+    pub(crate) fn own_data_keys(&self) -> Result<DataKeys, Refusal> {
+        let _file = self.lock_file();
+        Ok(Keyring::open(&self.security.settings().keys_dir)?.ok_or(Refusal::NoKeys)?.data_keys()?)
+    }
+
     /// The same keys, if every master that may lead later can open what they seal.
     pub(crate) async fn sealing_keys(&self, registry: &Registry) -> Result<Option<DataKeys>, Refusal> {
         let is_secured = registry.access().protection() != Protection::Off;

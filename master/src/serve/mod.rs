@@ -64,6 +64,7 @@ use proffer_wire::problems::v1::problem_service_server::ProblemServiceServer;
 use proffer_wire::proxy::v1::proxy_service_server::ProxyServiceServer;
 use proffer_wire::scaling::v1::scaling_service_server::ScalingServiceServer;
 use proffer_wire::scheduler::v1::scheduler_service_server::SchedulerServiceServer;
+use proffer_wire::signin::v1::sign_in_service_server::SignInServiceServer;
 use proffer_wire::status;
 use tokio::sync::Notify;
 use tokio::sync::watch::Receiver;
@@ -222,7 +223,10 @@ impl Server {
             keeper: keeper.clone(),
             relay: admin.relay.clone(),
         };
-        let problems = problems::Problems { handle: handle.clone(), proxy: proxy.clone() };
+        let sign_in = crate::sign_in::SignIn::start(handle.clone(), security.clone(), keeper.clone());
+        let providers = access::providers::Providers { access: access.clone(), sign_in: sign_in.clone() };
+        let problems =
+            problems::Problems { handle: handle.clone(), proxy: proxy.clone(), sign_in: sign_in.clone() };
         let gate = Gate::new();
 
         let metrics = Default::default();
@@ -233,6 +237,8 @@ impl Server {
             gate: gate.clone(),
             proxy: proxy.clone(),
             metrics,
+            sign_in,
+            audit: audit.clone(),
         };
         let backend = Arc::new(backend);
         let most = Rpc::ALL.iter().map(|rpc| rpc.bytes_max()).max().unwrap_or_default();
@@ -247,6 +253,7 @@ impl Server {
             .add_service(BlobServiceServer::new(blobs))
             .add_service(ProblemServiceServer::new(problems))
             .add_service(ScalingServiceServer::new(scaling))
+            .add_service(SignInServiceServer::new(providers))
             .add_service(reflection().build_v1().expect("our descriptors are valid"))
             .add_service(reflection().build_v1alpha().expect("our descriptors are valid"))
             .prepare();
@@ -338,7 +345,7 @@ impl Server {
                 }
             }
             Stranger::Alone => return status::refused(&Refused::NotLeader { leader: None }),
-            Stranger::Ended(_) => ErrorReason::TokenEnded,
+            Stranger::Ended(_) | Stranger::SessionEnded(_) => ErrorReason::TokenEnded,
             Stranger::Revoked(_) | Stranger::FormerAuthority => ErrorReason::KeyRevoked,
             Stranger::NoToken(_) | Stranger::WrongAddress { .. } | Stranger::Two => ErrorReason::InvalidToken,
         };
@@ -513,6 +520,7 @@ async fn health() -> HealthServer<impl Health> {
     reporter.set_serving::<BlobServiceServer<pushed::Blobs>>().await;
     reporter.set_serving::<ProblemServiceServer<problems::Problems>>().await;
     reporter.set_serving::<ScalingServiceServer<scaling::Scaling>>().await;
+    reporter.set_serving::<SignInServiceServer<access::providers::Providers>>().await;
     reporter.set_serving::<ProxyServiceServer<proxy::Proxy>>().await;
     server
 }
@@ -532,6 +540,7 @@ fn reflection() -> tonic_reflection::server::Builder<'static> {
         ProblemServiceServer::<problems::Problems>::NAME,
         ProxyServiceServer::<proxy::Proxy>::NAME,
         ScalingServiceServer::<scaling::Scaling>::NAME,
+        SignInServiceServer::<access::providers::Providers>::NAME,
     ];
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(proffer_wire::DESCRIPTORS)

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use proffer_queries::{View, explain, problems};
 use proffer_records::problem::{Problem, Severity, kind};
-use proffer_records::text::now_ms;
+use proffer_records::text::{clean, now_ms};
 use proffer_types::framework::SERVICES_NAME;
-use proffer_types::{FrameworkState, Sight};
+use proffer_types::{Action, FrameworkState, Object, Sight};
 use proffer_web::proxy::{AnswerBody, Base};
 use proffer_wire::problems::v1 as pb;
 use proffer_wire::problems::v1::problem_service_server::ProblemService;
@@ -29,6 +29,7 @@ const STARVED_MAX: usize = 3;
 pub(super) struct Problems {
     pub(super) handle: Handle,
     pub(super) proxy: Proxy,
+    pub(super) sign_in: crate::sign_in::SignIn,
 }
 
 #[derive(serde::Deserialize)]
@@ -47,6 +48,9 @@ impl ProblemService for Problems {
         let mut all = Box::pin(self.starved(connection.sight(), &view)).await?;
         let has_daemon = view.registry.name_owner(SERVICES_NAME).is_some();
         all.extend(read(move || problems::find(&view, now_ms())).await?);
+        if connection.may(Action::ViewCluster, Object::Cluster).is_ok() {
+            all.extend(self.sign_in.failures().iter().map(|(name, why)| provider_failing(name, why)));
+        }
         if has_daemon && !request.get_ref().without_workloads {
             match timeout(DAEMON_TIMEOUT, Box::pin(self.of_daemon(&connection))).await.ok().flatten() {
                 Some(tracked) => merge(&mut all, tracked),
@@ -136,6 +140,16 @@ fn merge(all: &mut Vec<Problem>, tracked: Vec<Problem>) {
     }
     // A new leader has no measurement until the volume's agent reports.
     all.extend(known.into_values().filter(|it| it.kind == kind::VOLUME_SPACE).chain(workloads));
+}
+
+fn provider_failing(name: &str, why: &str) -> Problem {
+    let summary = format!("The identity provider {name} confirms no sessions");
+    let mut problem = Problem::new(kind::PROVIDER_FAILING, name, Severity::Warning, summary).because(
+        &format!("Sessions stop working 15 minutes after their last confirmation: {:.500}", clean(why)),
+        "Repair the provider, or correct its settings with `proffer auth provider add`. Tokens and root on a master still work",
+    );
+    problem.since_ms = now_ms();
+    problem
 }
 
 fn daemon_unavailable() -> Problem {

@@ -41,6 +41,8 @@ pub(super) struct Backend {
     pub(super) gate: Gate,
     pub(super) proxy: Proxy,
     pub(super) metrics: metrics::Page,
+    pub(super) sign_in: crate::sign_in::SignIn,
+    pub(super) audit: Option<crate::audit::Audit>,
 }
 
 impl Backend {
@@ -97,6 +99,45 @@ impl Master for Backend {
         self.security.current().protection == Protection::Required
     }
 
+    fn providers(&self) -> Vec<(String, String)> {
+        let current = self.security.current();
+        let for_people = current.known.access.providers().iter().filter(|it| !it.for_pipelines);
+        for_people.map(|it| (it.name.to_string(), it.dashboard.clone())).collect()
+    }
+
+    async fn begin_sign_in(
+        &self,
+        provider: &str,
+        redirect: &str,
+        page: String,
+        from: IpAddr,
+    ) -> Result<(String, String), Status> {
+        let begun = Box::pin(self.sign_in.begin(provider, Some(redirect), Some(page), from)).await?;
+        Ok((begun.url, begun.attempt))
+    }
+
+    async fn finish_sign_in(
+        &self,
+        attempt: &str,
+        query: &str,
+        from: IpAddr,
+    ) -> Result<(String, String), Status> {
+        let finished = Box::pin(self.sign_in.finish(attempt, query, from)).await;
+        if let (Err(status), Some(audit)) = (&finished, &self.audit)
+            && status.code() == Code::Unauthenticated
+        {
+            audit.refused(
+                &Caller::anonymous(),
+                Action::Join,
+                &format!("sign-in from {from}"),
+                status.message(),
+            );
+        }
+        let (response, page) = finished?;
+        let signed_in = response.session.map(|session| session.token).zip(page);
+        signed_in.ok_or_else(|| Status::unauthenticated("this sign-in was not begun in a browser"))
+    }
+
     async fn sign_in(&self, token: &str, from: IpAddr) -> Result<SignedIn, Status> {
         let party = match self.security.identify(&Proof::Encrypted, Some(token), from) {
             Ok(party) => party,
@@ -142,6 +183,7 @@ fn session(token: &Token, until: Option<Moment>, from: IpAddr, now: Moment) -> A
         until: Some(until),
         from: Network::new(from, bits).into_iter().collect(),
         browser: true,
+        session: None,
     }
 }
 

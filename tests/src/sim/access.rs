@@ -67,8 +67,14 @@ impl World {
             (9..=11, _, Some(account)) => AccessOrder::Grant { account, grant },
             (12, _, Some(account)) => AccessOrder::Withdraw { account, grant },
             (13, _, Some(account)) => {
-                let token =
-                    AccountToken { id, secret: [0; 32], until: Some(until), from: vec![], browser: true };
+                let token = AccountToken {
+                    id,
+                    secret: [0; 32],
+                    until: Some(until),
+                    from: vec![],
+                    browser: true,
+                    session: None,
+                };
                 AccessOrder::AddToken { account, token }
             }
             (_, Some(framework), Some(account)) if !own => AccessOrder::GiveFramework { framework, account },

@@ -162,6 +162,9 @@ pub(crate) enum AuthVerb {
                       proffer auth grant ann operator+task.privileged:ops\n  \
                       proffer auth grant bob operator-task.privileged:ops --as-user '(any)'")]
     Grant(GrantArgs),
+    /// Let people and pipelines sign in with an identity provider.
+    #[command(subcommand)]
+    Provider(super::provider::ProviderVerb),
     /// Remove a grant from an account.
     Withdraw(GrantArgs),
     /// Revoke a token, an agent's key, or an account with its grants and tokens.
@@ -334,7 +337,7 @@ pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if good { Ok(path) } else { Err(format!("`{text}` is not an absolute path of a directory below /")) }
 }
 
-fn lasting(text: &str) -> Result<Duration, String> {
+pub(super) fn lasting(text: &str) -> Result<Duration, String> {
     parse::duration(text)
         .and_then(|time| if time.is_zero() { Err("it would never be valid".into()) } else { Ok(time) })
 }

@@ -12,10 +12,10 @@ use super::interactive::terminal::Keys;
 use crate::args::context::{ContextVerb, LoginArgs};
 use crate::contexts::{Context, Contexts, variable};
 use crate::fail::{Code, Failure};
-use crate::render::text::clean;
+use crate::render::text::{age, clean, now_ms};
 use crate::render::{Cell, Out, Record, tell, warn};
 
-const TOKEN_BYTES_MAX: u64 = 4_096;
+const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Serialize)]
 struct Row {
@@ -82,7 +82,17 @@ fn warn_of_overrides() {
 }
 
 pub(crate) async fn login(args: LoginArgs, out: &Out) -> Result<(), Failure> {
-    let mut context = Context { masters: args.address.0, account: String::new(), token: read_token().await? };
+    let mut token = if args.sso { None } else { read_token().await? };
+    if args.id_token && token.is_none() {
+        return Err(Failure::new(Code::Usage, "standard input has no identity token")
+            .next("in GitHub Actions, the job needs `id-token: write`"));
+    }
+    let mut until = String::new();
+    if args.sso || args.id_token {
+        let session = Box::pin(super::sign_in::session(&args, token)).await?;
+        (token, until) = (Some(session.token), format!(" for {}", age(now_ms(), session.until_ms + 30_000)));
+    }
+    let mut context = Context { masters: args.address.0, account: String::new(), token };
     let name = args.name.unwrap_or_else(|| context.masters[0].clone());
     context.authenticate()?;
     let admin = AdminClient::new(&context.masters);
@@ -105,7 +115,7 @@ pub(crate) async fn login(args: LoginArgs, out: &Out) -> Result<(), Failure> {
         Ok(())
     })?;
     warn_of_overrides();
-    out.said(&row, &format!("logged in as {}; using the context {}", row.account, clean(&row.name)))
+    out.said(&row, &format!("logged in as {}{until}; using the context {}", row.account, clean(&row.name)))
 }
 
 pub(crate) fn context(verb: ContextVerb, out: &Out) -> Result<(), Failure> {

@@ -36,6 +36,7 @@ pub(crate) mod role;
 pub(crate) mod run;
 pub(crate) mod secret;
 pub(crate) mod service;
+mod sign_in;
 pub(crate) mod task;
 pub(crate) mod top;
 mod used_by;

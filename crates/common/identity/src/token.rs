@@ -62,6 +62,11 @@ impl Pin {
         crate::public_key_hash(certificate).map(Self::of_key)
     }
 
+    /// Reads what [`fmt::Display`] writes.
+    pub fn parse(text: &str) -> Option<Self> {
+        base32::decode(&tidy(text)).map(Self)
+    }
+
     /// The pin of the CA whose public key has this SHA-256.
     pub fn of_key(hash: [u8; 32]) -> Self {
         Self(*hash.first_chunk().expect("16 of 32 bytes"))

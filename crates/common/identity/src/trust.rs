@@ -29,6 +29,7 @@ pub struct Trust {
 enum By {
     Authorities(Vec<CertificateDer<'static>>),
     Pin(Pin),
+    Any,
 }
 
 /// What a good certificate says.
@@ -58,6 +59,12 @@ impl Trust {
     /// Trusts masters whose certificates come from the CA with this pin, which they must send along.
     pub fn pin(pin: Pin) -> Self {
         Self { by: By::Pin(pin), cluster: None, any_date: false }
+    }
+
+    /// Trusts the masters of any cluster. Only to learn [`Seen::authority`], on a connection that carries nothing else.
+    #[doc(hidden)]
+    pub fn any() -> Self {
+        Self { by: By::Any, cluster: None, any_date: false }
     }
 
     /// Only masters of this cluster.
@@ -98,6 +105,7 @@ impl Trust {
         let trusted: Vec<&CertificateDer<'_>> = match &self.by {
             By::Authorities(certificates) => certificates.iter().collect(),
             By::Pin(pin) => others.iter().filter(|one| Pin::of(one) == Some(*pin)).collect(),
+            By::Any => others.iter().collect(),
         };
         let anchors: Vec<(TrustAnchor<'_>, &CertificateDer<'_>)> =
             trusted.iter().filter_map(|one| Some((anchor_from_trusted_cert(one).ok()?, *one))).collect();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use proffer_types::access::provider::Provider;
 use proffer_types::access::{
     Account, AccountToken, Authority, JoinToken, KeyId, MachineRecord, Node, NodeRole, Protection, Secret,
     TokenId, UnknownAgent,
@@ -123,6 +124,28 @@ impl Access {
         self.accounts.values()
     }
 
+    /// The identity providers, by name.
+    pub fn providers(&self) -> &[Provider] {
+        &self.meta.providers
+    }
+
+    /// One of [`providers`](Self::providers).
+    pub fn provider(&self, name: &str) -> Option<&Provider> {
+        self.providers().iter().find(|provider| *provider.name == *name)
+    }
+
+    /// The accounts of those who have signed in with a provider.
+    pub fn accounts_of<'a>(&'a self, provider: &str) -> impl Iterator<Item = &'a Account> {
+        self.accounts()
+            .filter(move |account| account.identity.as_ref().is_some_and(|it| *it.provider == *provider))
+    }
+
+    /// One of [`accounts_of`](Self::accounts_of).
+    pub fn account_of_subject(&self, provider: &str, subject: &str) -> Option<&Account> {
+        self.accounts_of(provider)
+            .find(|account| account.identity.as_ref().is_some_and(|it| it.subject == subject))
+    }
+
     /// An account with one of its tokens.
     pub fn account_of_token(&self, token: TokenId) -> Option<(&Account, &AccountToken)> {
         let account = self.account(self.token_accounts.get(&token)?)?;
@@ -186,14 +209,14 @@ impl Access {
         left
     }
 
-    /// Ends all join tokens and the tokens of browsers. `revision` is that of accounts which lose some.
+    /// Ends all join tokens and sessions. `revision` is that of accounts which lose some.
     pub(crate) fn end_short_lived(&mut self, revision: u64) {
         for token in self.join_tokens.values().map(|token| token.id).collect::<Vec<_>>() {
             if let Some(token) = self.join_tokens.get_mut(&token) {
                 token.revoked = true;
             }
         }
-        self.retain_tokens(revision, |token| !token.browser);
+        self.retain_tokens(revision, |token| !token.browser && token.session.is_none());
     }
 
     /// Ends the tokens of accounts that `keep` does not keep. `revision` is that of accounts which lose some.

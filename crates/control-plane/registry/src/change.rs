@@ -96,6 +96,23 @@ pub enum AccessChange {
         /// What it could do.
         grants: Arc<[Grant]>,
     },
+    /// An identity provider was added, or has other settings or rules.
+    ProviderChanged {
+        provider: Arc<str>,
+    },
+    ProviderRemoved {
+        provider: Arc<str>,
+    },
+    /// A provider's rules give the account other grants.
+    GrantsDerived {
+        account: Arc<str>,
+        before: Arc<[Grant]>,
+    },
+    SignedIn {
+        account: Arc<str>,
+        token: TokenId,
+    },
+    SessionRenewed,
     /// The framework will belong to the account as soon as that subscribes.
     FrameworkGiven {
         framework: FrameworkId,

@@ -1,5 +1,6 @@
 //! The canonical encoding of these records, for the hash of the replicated state.
 
+use super::provider::{Identity, Provider, Rule, Session};
 use super::{
     Account, AccountToken, Authority, JoinToken, KeyId, MachineRecord, Network, Node, NodeKind, NodeRole,
     Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
@@ -21,11 +22,31 @@ macro_rules! in_order {
 in_order! {
     Authority { number, certificate, cross, key, sealed_with }
     JoinToken { id, secret, node, uses, until, revoked }
-    Account { name, revision, grants, tokens }
-    AccountToken { id, secret, until, from, browser }
+    Provider { name, issuer, audience, for_pipelines, client_secret, ca, scopes, dashboard, session_ms, recheck_ms, rules }
+    Rule { claims, grant }
+    Identity { provider, subject, matched }
+    Session { refresh, confirmed, ends }
     MachineRecord { name, is_new, token, fenced_until }
     UnknownAgent { key, hostname, address }
     Secret { role, name, version, sealed, sealed_with, wall_ms }
+}
+
+impl Canonical for Account {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { name, revision, grants, tokens, identity } = self;
+        ((name, revision), (grants, tokens)).encode(out);
+        // States from before this field keep their hash.
+        identity.iter().for_each(|identity| (u8::MAX, identity).encode(out));
+    }
+}
+
+impl Canonical for AccountToken {
+    fn encode(&self, out: &mut dyn Sink) {
+        let Self { id, secret, until, from, browser, session } = self;
+        ((id, secret), (until, (from, browser))).encode(out);
+        // States from before this field keep their hash.
+        session.iter().for_each(|session| (u8::MAX, session).encode(out));
+    }
 }
 
 impl Canonical for Grant {
@@ -66,6 +87,7 @@ impl Canonical for AccessMeta {
             previous_ca_tokens,
             machines,
             unknown_agents,
+            providers,
         } = self;
         (protection, authorities).encode(out);
         (last_master, last_version).encode(out);
@@ -79,6 +101,9 @@ impl Canonical for AccessMeta {
         if !machines.is_empty() || unknown_agents.is_some() {
             (60u8, machines).encode(out);
             unknown_agents.encode(out);
+        }
+        if !providers.is_empty() {
+            (100u8, providers).encode(out);
         }
     }
 }

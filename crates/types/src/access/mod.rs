@@ -5,6 +5,8 @@
 
 mod canonical;
 mod policy;
+#[doc(hidden)]
+pub mod provider;
 mod sight;
 
 use core::net::IpAddr;
@@ -252,6 +254,8 @@ pub struct Account {
     pub grants: Arc<[record::Grant]>,
     /// How it proves who it is.
     pub tokens: Vec<AccountToken>,
+    /// Present if a provider's rules decide its grants.
+    pub identity: Option<provider::Identity>,
 }
 
 /// One way for an account to prove who it is.
@@ -266,6 +270,8 @@ pub struct AccountToken {
     pub from: Vec<Network>,
     /// It was made for a browser that has signed in.
     pub browser: bool,
+    /// Present if it comes from a sign-in with a provider.
+    pub session: Option<provider::Session>,
 }
 
 /// Addresses that begin with the same bits.
@@ -521,6 +527,8 @@ pub enum AccessOrder {
     NoteUnknownAgent(UnknownAgent),
     /// Stops waiting for unknown agents, until the next restore.
     FinishRestore,
+    /// Changes an identity provider or one of its sessions.
+    Provider(Box<provider::ProviderOrder>),
 }
 
 #[cfg(test)]

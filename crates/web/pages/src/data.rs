@@ -82,6 +82,8 @@ pub struct SignIn {
     pub problem: String,
     /// The form that was submitted without a session.
     pub typed: crate::Typed,
+    /// Each identity provider's name, with the URL that begins a sign-in.
+    pub providers: Vec<(String, String)>,
 }
 
 /// `/ui`: the cluster at a glance.

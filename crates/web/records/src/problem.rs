@@ -24,6 +24,7 @@ pub mod kind {
     pub const VOLUME_UNCLAIMED: &str = "volume_unclaimed";
     pub const SETTING_UNSAFE: &str = "setting_unsafe";
     pub const FRAMEWORK_STARVED: &str = "framework_starved";
+    pub const PROVIDER_FAILING: &str = "provider_failing";
     pub const DAEMON_UNAVAILABLE: &str = "daemon_unavailable";
     pub const SERVICE_UNHEALTHY: &str = "service_unhealthy";
     pub const SERVICE_NOT_SPREAD: &str = "service_not_spread";
@@ -113,7 +114,7 @@ impl Problem {
 
     /// Whether the masters find it, and not `proffer-services`.
     pub fn is_of_masters(&self) -> bool {
-        matches!(self.subject(), "master" | "agent" | "volume" | "setting" | "framework")
+        matches!(self.subject(), "master" | "agent" | "volume" | "setting" | "framework" | "provider")
     }
 
     /// Whether it explains the other problems of its machine.

@@ -28,6 +28,7 @@ mod package_change;
 mod packages;
 mod pages;
 mod problem;
+mod providers;
 pub mod proxy;
 mod query;
 mod reply;
@@ -198,7 +199,7 @@ impl Web {
                 live::leaderless()
             }
             Err(problem) if is_page && problem.status == 401 => {
-                session::instead(&parts, &problem.reason, typed)
+                session::instead(&self, &parts, &problem.reason, typed)
             }
             Err(problem) if unsent::can_retry(&problem, &typed) => {
                 unsent::refused(&self, &problem, &typed, &session::wanted(&parts))
@@ -257,8 +258,8 @@ impl Web {
         }
         let signs_in = parts.method == Method::POST && parts.uri.path() == session::SIGN_IN;
         let caller = match identified {
-            // The form has the token.
-            _ if signs_in => Ok(connection),
+            // The form has the token, or the provider vouches for the caller.
+            _ if signs_in || providers::serves(parts) => Ok(connection),
             Ok(caller) => caller.may(Action::Reflect, Object::Any).map(|()| caller),
             Err(stranger) => Err(stranger.clone()),
         };
@@ -297,6 +298,7 @@ impl Web {
         }
         let routed = match caller {
             Ok(caller) if signs_in => session::sign_in(self, caller, parts, &body).await,
+            Ok(caller) if providers::serves(parts) => providers::serve(self, caller, parts).await,
             Ok(caller) => {
                 let call = Call {
                     web: self.clone(),

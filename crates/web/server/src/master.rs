@@ -46,6 +46,23 @@ pub trait Master: Send + Sync {
     fn has_name(&self, _name: &str) -> bool {
         false
     }
+    /// The identity providers for people, each with the dashboard's origin if it has one.
+    fn providers(&self) -> Vec<(String, String)>;
+    /// Returns the provider's page, and an attempt that the browser keeps until it returns to `redirect`. Works on followers.
+    async fn begin_sign_in(
+        &self,
+        provider: &str,
+        redirect: &str,
+        page: String,
+        from: IpAddr,
+    ) -> Result<(String, String), Status>;
+    /// Returns the session's token, and the `page` with which the attempt began.
+    async fn finish_sign_in(
+        &self,
+        attempt: &str,
+        query: &str,
+        from: IpAddr,
+    ) -> Result<(String, String), Status>;
     /// Exchanges a token for a session that is valid only from the browser's address.
     async fn sign_in(&self, token: &str, from: IpAddr) -> Result<SignedIn, Status>;
 }

@@ -33,9 +33,13 @@ pub(super) fn shown_token(headers: &HeaderMap) -> Option<String> {
         let (scheme, token) = text.split_once(' ').unwrap_or(("", text));
         return Some(if scheme.eq_ignore_ascii_case("bearer") { token.trim() } else { text }.to_owned());
     }
+    cookie(headers, COOKIE)
+}
+
+pub(super) fn cookie(headers: &HeaderMap, wanted: &str) -> Option<String> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-    pairs.find(|(name, _)| *name == COOKIE).map(|(_, token)| token.to_owned())
+    pairs.find(|(name, _)| *name == wanted).map(|(_, token)| token.to_owned())
 }
 
 /// The token of a request for this path. The APIs of frameworks also accept the forms that Marathon's tools use.
@@ -56,7 +60,7 @@ pub(super) fn user(connection: &Connection) -> String {
 }
 
 /// The sign-in page instead of the one that was asked for. `reason` says what was wrong with what the browser has shown.
-pub(super) fn instead(parts: &Parts, reason: &str, typed: Typed) -> Response {
+pub(super) fn instead(web: &Web, parts: &Parts, reason: &str, typed: Typed) -> Response {
     let to = wanted(parts);
     // Browsers keep the cookie back when a link of another website led here. They send it with what this page asks for.
     let from_elsewhere = parts.headers.get("sec-fetch-site").is_some_and(|site| site == "cross-site");
@@ -67,20 +71,28 @@ pub(super) fn instead(parts: &Parts, reason: &str, typed: Typed) -> Response {
         Some(ErrorReason::TokenRequired) => "",
         _ => "Your session has expired, was revoked, or was started from another IP address.",
     };
-    page(StatusCode::UNAUTHORIZED, parts, to, problem.to_owned(), typed)
+    page(web, StatusCode::UNAUTHORIZED, parts, to, problem.to_owned(), typed)
 }
 
-fn page(status: StatusCode, parts: &Parts, to: String, problem: String, typed: Typed) -> Response {
+pub(super) fn page(
+    web: &Web,
+    status: StatusCode,
+    parts: &Parts,
+    to: String,
+    problem: String,
+    typed: Typed,
+) -> Response {
     let host = super::guard::host(parts).filter(|_| !parts.headers.contains_key(FORWARDED));
     let host = host.unwrap_or_default().to_owned();
-    page_response(status, html::sign_in(&SignIn { host, to, problem, typed }))
+    let providers = super::providers::links(web, &to);
+    page_response(status, html::sign_in(&SignIn { host, to, problem, typed, providers }))
 }
 
 /// Answers whoever asks for the sign-in page itself.
-pub(super) async fn ask(Extension(Call { connection, parts, .. }): Extension<Call>) -> Response {
+pub(super) async fn ask(Extension(Call { web, connection, parts, .. }): Extension<Call>) -> Response {
     let to = wanted(&parts);
     if !user(&connection).is_empty() && parts.uri.query().is_none() {
-        return page(StatusCode::OK, &parts, to, String::new(), Typed::default());
+        return page(&web, StatusCode::OK, &parts, to, String::new(), Typed::default());
     }
     lead_to(&to)
 }
@@ -114,9 +126,11 @@ pub(super) async fn sign_in(
         }
     };
     Ok(match web.master.sign_in(&field(body, "token"), connection.from()).await? {
-        SignedIn::Session(token) => with_cookie(next(), &format!("{COOKIE}={token}; {COOKIE_RULES}")),
+        SignedIn::Session(token) => with_session(next(), &token),
         SignedIn::Unneeded => next(),
-        SignedIn::Rejected(why) => page(StatusCode::UNAUTHORIZED, parts, to, html::statement(&why), typed),
+        SignedIn::Rejected(why) => {
+            page(web, StatusCode::UNAUTHORIZED, parts, to, html::statement(&why), typed)
+        }
     })
 }
 
@@ -144,7 +158,7 @@ pub(super) fn wanted(parts: &Parts) -> String {
 }
 
 /// Where somebody who has signed in lands: on a page of the dashboard, whatever the form says.
-fn landing(to: &str) -> String {
+pub(super) fn landing(to: &str) -> String {
     let below = to.strip_prefix("/ui").filter(|rest| rest.is_empty() || rest.starts_with(['/', '?']));
     let is_page = below.is_some_and(|rest| !rest.starts_with("/sign-") && !rest.starts_with("/stream"));
     let is_plain = to.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'\\');
@@ -167,8 +181,12 @@ pub(super) fn lead_to(to: &str) -> Response {
     (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
-fn with_cookie(mut response: Response, cookie: &str) -> Response {
-    let mut cookie = HeaderValue::try_from(cookie).expect("tokens are letters, digits and `_`");
+pub(super) fn with_session(response: Response, token: &str) -> Response {
+    with_cookie(response, &format!("{COOKIE}={token}; {COOKIE_RULES}"))
+}
+
+pub(super) fn with_cookie(mut response: Response, cookie: &str) -> Response {
+    let mut cookie = HeaderValue::try_from(cookie).expect("its value is letters, digits, `-` and `_`");
     cookie.set_sensitive(true);
     response.headers_mut().insert(header::SET_COOKIE, cookie);
     response

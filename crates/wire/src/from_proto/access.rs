@@ -1,5 +1,6 @@
 //! Who may come in: the orders of the log and the records of snapshots.
 
+use proffer_types::access::provider::ProviderOrder;
 use proffer_types::access::{
     AccessOrder, Account, AccountToken, Action, Authority, JoinToken, KeyId, MachineRecord, Network, Node,
     NodeKind, NodeRole, Policy, Protection, Secret, Subtree, TokenId, UnknownAgent,
@@ -9,8 +10,8 @@ use proffer_types::snapshot::AccessMeta;
 use proffer_types::{AgentId, ClusterTime, FrameworkId, MasterId};
 
 use super::records::{each, there};
-use super::role;
 use super::snapshot::moment;
+use super::{providers, role};
 use crate::log::v1 as pb;
 use crate::malformed::{Path, Problems};
 
@@ -20,6 +21,7 @@ pub(super) fn order(
     problems: &mut Problems,
 ) -> Option<AccessOrder> {
     use pb::change_access::Order;
+    let of_provider = |order| AccessOrder::Provider(Box::new(order));
     Some(match given {
         Order::AddAuthority(given) => AccessOrder::AddAuthority(authority(given)),
         Order::RetireAuthorities(given) => AccessOrder::RetireAuthorities { below: given.below },
@@ -32,6 +34,13 @@ pub(super) fn order(
         Order::PutMachine(given) => AccessOrder::PutMachine(machine(given)),
         Order::NoteUnknownAgent(given) => AccessOrder::NoteUnknownAgent(unknown_agent(given, &at, problems)?),
         Order::FinishRestore(_) => AccessOrder::FinishRestore,
+        Order::PutProvider(given) => {
+            of_provider(ProviderOrder::Put(providers::provider(given, &at, problems)?))
+        }
+        Order::RemoveProvider(name) => of_provider(ProviderOrder::Remove { provider: name.into() }),
+        Order::SetRule(given) => of_provider(providers::set_rule(given, &at, problems)?),
+        Order::SignIn(given) => of_provider(providers::sign_in(given, &at, problems)?),
+        Order::Renew(given) => of_provider(providers::renew(given, &at, problems)?),
         Order::Protect(given) => AccessOrder::Protect(protection(given.protection, at, problems)?),
         Order::AddJoinToken(given) => AccessOrder::AddJoinToken(join_token(given, &at, problems)?),
         Order::Admit(given) => AccessOrder::Admit {
@@ -129,6 +138,7 @@ pub(super) fn meta(given: pb::Access, at: Path<'_>, problems: &mut Problems) -> 
         previous_ca_tokens: given.previous_ca_tokens.into_iter().map(TokenId).collect(),
         machines: given.machines.into_iter().map(machine).collect(),
         unknown_agents,
+        providers: each(given.providers, &at, "providers", problems, providers::provider)?,
     })
 }
 
@@ -190,7 +200,7 @@ pub(super) fn join_token(given: pb::JoinToken, at: &Path<'_>, problems: &mut Pro
     })
 }
 
-fn grant(given: pb::Grant, at: &Path<'_>, problems: &mut Problems) -> Option<Grant> {
+pub(super) fn grant(given: pb::Grant, at: &Path<'_>, problems: &mut Problems) -> Option<Grant> {
     let policy = given.policy.checked_sub(1).and_then(|at| Policy::ALL.get(at as usize));
     let Some(policy) = policy.copied() else {
         return problems.invalid(at.field("policy"), format_args!("{} is not known", given.policy));
@@ -208,7 +218,11 @@ fn grant(given: pb::Grant, at: &Path<'_>, problems: &mut Problems) -> Option<Gra
     Some(Grant { policy, roles, users: given.users, permissions })
 }
 
-fn account_token(given: pb::AccountToken, at: &Path<'_>, problems: &mut Problems) -> Option<AccountToken> {
+pub(super) fn account_token(
+    given: pb::AccountToken,
+    at: &Path<'_>,
+    problems: &mut Problems,
+) -> Option<AccountToken> {
     Some(AccountToken {
         id: TokenId(given.id),
         secret: thirty_two(&given.secret, at.field("secret"), problems)?,
@@ -221,6 +235,10 @@ fn account_token(given: pb::AccountToken, at: &Path<'_>, problems: &mut Problems
             None => problems.invalid(*at, "is not a network in CIDR notation"),
         })?,
         browser: given.browser,
+        session: match given.session {
+            None => None,
+            Some(session) => Some(providers::session(session, at, problems)?),
+        },
     })
 }
 
@@ -230,6 +248,7 @@ pub(super) fn account(given: pb::Account, at: &Path<'_>, problems: &mut Problems
         revision: given.revision,
         grants: each(given.grants, at, "grants", problems, grant)?.into(),
         tokens: each(given.tokens, at, "tokens", problems, account_token)?,
+        identity: given.identity.map(providers::identity),
     })
 }
 

@@ -19,6 +19,7 @@ mod networks;
 pub(crate) mod offers;
 mod options;
 mod preemption;
+mod providers;
 mod records;
 pub(crate) mod resources;
 mod roles;

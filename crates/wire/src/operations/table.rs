@@ -48,6 +48,14 @@ rpcs! {
             CheckAccess: Reflect, Read;
             PrepareKeys: ActAsMaster, Vital;
         }
+        "proffer.signin.v1.SignInService" {
+            // As reads, they cannot take the places of joining nodes while a provider hangs.
+            BeginSignIn: Join, Read;
+            FinishSignIn: Join, Read, mutates;
+            ExchangeToken: Join, Read, mutates;
+            ChangeProvider: ChangeAccess, Write, mutates;
+            ListProviders: ChangeAccess, Read;
+        }
         "proffer.admin.v1.AdminService" {
             GetStatus: ViewCluster, Read;
             ListTasks: ViewTasks, Read;

@@ -8,6 +8,7 @@ use proffer_types::access::{
 use proffer_types::record::Grant;
 use proffer_types::snapshot::AccessMeta;
 
+use super::providers;
 use super::snapshot::moment;
 use crate::log::v1 as pb;
 
@@ -27,6 +28,7 @@ pub(super) fn order(order: &AccessOrder, level: u32) -> pb::change_access::Order
         AccessOrder::PutMachine(record) => Order::PutMachine(machine(record)),
         AccessOrder::NoteUnknownAgent(agent) => Order::NoteUnknownAgent(unknown_agent(agent)),
         AccessOrder::FinishRestore => Order::FinishRestore(of::FinishRestore {}),
+        AccessOrder::Provider(given) => providers::order(given),
         AccessOrder::Protect(protection) => Order::Protect(of::Protect { protection: *protection as u32 }),
         AccessOrder::AddJoinToken(token) => Order::AddJoinToken(join_token(token)),
         AccessOrder::Admit { key: id, kind, name, token, master } => Order::Admit(of::Admit {
@@ -85,6 +87,7 @@ pub(super) fn meta(meta: &AccessMeta) -> pb::Access {
         machines: meta.machines.iter().map(machine).collect(),
         unknown_agents: (meta.unknown_agents.as_ref())
             .map(|agents| pb::UnknownAgents { records: agents.iter().map(unknown_agent).collect() }),
+        providers: meta.providers.iter().map(providers::provider).collect(),
     }
 }
 
@@ -141,7 +144,7 @@ pub(super) fn join_token(token: &JoinToken) -> pb::JoinToken {
     }
 }
 
-fn grant(grant: &Grant, level: u32) -> pb::Grant {
+pub(super) fn grant(grant: &Grant, level: u32) -> pb::Grant {
     // Modifiers are refused below that version. Omitting them here would widen the grant.
     let is_typed = level >= proffer_types::level::V0_5 || grant.is_modified();
     let granted = grant.permissions.iter().map(|it| u32::from(it.number())).collect();
@@ -162,13 +165,14 @@ fn grant(grant: &Grant, level: u32) -> pb::Grant {
     }
 }
 
-fn account_token(token: &AccountToken) -> pb::AccountToken {
+pub(super) fn account_token(token: &AccountToken) -> pb::AccountToken {
     pb::AccountToken {
         id: token.id.0,
         secret: Bytes::copy_from_slice(&token.secret),
         until: token.until.map(moment),
         from: token.from.iter().map(ToString::to_string).collect(),
         browser: token.browser,
+        session: token.session.as_ref().map(providers::session),
     }
 }
 
@@ -178,6 +182,7 @@ pub(super) fn account(account: &Account, level: u32) -> pb::Account {
         revision: account.revision,
         grants: account.grants.iter().map(|it| grant(it, level)).collect(),
         tokens: account.tokens.iter().map(account_token).collect(),
+        identity: account.identity.as_ref().map(providers::identity),
     }
 }
 

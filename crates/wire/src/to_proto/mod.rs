@@ -16,6 +16,7 @@ mod networks;
 mod offers;
 mod options;
 mod preemption;
+mod providers;
 pub(crate) mod records;
 mod resources;
 mod roles;

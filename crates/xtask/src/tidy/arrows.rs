@@ -10,6 +10,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-types", ""),
     ("proffer-support", ""),
     ("proffer-restic", ""),
+    ("proffer-oidc", "support"),
     ("proffer-wal", ""),
     ("proffer-launcher", ""),
     ("proffer-network", ""),
@@ -47,7 +48,7 @@ const ARROWS: &[(&str, &str)] = &[
     ("proffer-agent", "types wire wal containerizer images mesos-wire client disks support restic"),
     (
         "proffer-master",
-        "types identity wire raft wal registry broker support client records queries web mesos",
+        "types identity wire raft wal registry broker support client records queries web mesos oidc",
     ),
     ("proffer-simulate", "types wire raft registry broker lifecycle disks agent master"),
     ("proffer-testkit", "types client simulate"),

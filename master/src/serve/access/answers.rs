@@ -54,7 +54,7 @@ fn account(access: &Access, account: &Account) -> pb::Account {
 fn account_token(access: &Access, token: &AccountToken) -> pb::AccountToken {
     pb::AccountToken {
         id: token.id.to_string(),
-        until_ms: token.until.map_or(0, |until| until.wall_ms),
+        until_ms: token.session.as_ref().map(|it| it.ends).or(token.until).map_or(0, |until| until.wall_ms),
         from: token.from.iter().map(ToString::to_string).collect(),
         browser: token.browser,
         previous_ca: access.pins_previous_ca(token.id),

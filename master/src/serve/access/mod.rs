@@ -3,6 +3,7 @@
 mod answers;
 pub(super) mod delegation;
 mod orders;
+pub(super) mod providers;
 mod running;
 
 use std::time::Duration;

@@ -66,6 +66,7 @@ pub(super) fn parse(
         Order::Grant(change) => {
             let (account, grant) = change_grant(change)?;
             may_grant(connection, registry, &account, &grant)?;
+            check_not_derived(registry, &account)?;
             check_no_inheritance(registry, &account)?;
             // It could replace one of the managed grants.
             if grant.is_modified() {
@@ -77,11 +78,13 @@ pub(super) fn parse(
             let (account, grant) = change_grant(change)?;
             may_grant(connection, registry, &account, &grant)?;
             check_not_managed(registry, &account)?;
+            check_not_derived(registry, &account)?;
             AccessOrder::Withdraw { account, grant }
         }
         Order::AddToken(pb::AddToken { account, token }) => {
             let token = token.ok_or_else(|| invalid("add_token.token", "it is missing"))?;
             may_change_account(connection, registry, &account)?;
+            check_not_derived(registry, &account)?;
             AccessOrder::AddToken { account: account_name(&account)?, token: account_token(&token, now)? }
         }
         Order::RemoveAccount(pb::RemoveAccount { account }) => {
@@ -144,6 +147,22 @@ fn check_not_managed(registry: &Registry, account: &str) -> Result<(), Status> {
     Err(status::refused(&Refused::NotNow { reason }))
 }
 
+/// A grant or a token of its own would outlast a person's membership.
+fn check_not_derived(registry: &Registry, account: &str) -> Result<(), Status> {
+    let access = registry.access();
+    let provider = account.split_once(':').and_then(|(prefix, _)| access.provider(prefix));
+    let Some(provider) = provider.filter(|_| access.account(account).is_none_or(|it| it.identity.is_some()))
+    else {
+        return Ok(());
+    };
+    let reason = format!(
+        "the grants of {account} follow from the rules of the provider {0}, and its tokens from signing in: use `proffer auth \
+         provider grant {0}` or `withdraw`",
+        provider.name
+    );
+    Err(status::refused(&Refused::NotNow { reason }))
+}
+
 /// Before cluster version 7, frameworks keep the name of an account that was revoked. A new account must not get them by it.
 fn check_no_inheritance(registry: &Registry, account: &str) -> Result<(), Status> {
     if registry.access().account(account).is_some() {
@@ -188,7 +207,11 @@ fn account_name(name: &str) -> Result<Arc<str>, Status> {
 }
 
 fn change_grant(change: pb::ChangeGrant) -> Result<(Arc<str>, Grant), Status> {
-    let grant = change.grant.ok_or_else(|| invalid("grant", "it is missing"))?;
+    Ok((account_name(&change.account)?, grant(change.grant)?))
+}
+
+pub(super) fn grant(grant: Option<pb::Grant>) -> Result<Grant, Status> {
+    let grant = grant.ok_or_else(|| invalid("grant", "it is missing"))?;
     Subtree::parse(&grant.roles).map_err(|error| invalid("grant.roles", error.to_string()))?;
     let mut grant = grant.to_record().map_err(|why| invalid("grant.policy", why))?;
     let users = &mut grant.users;
@@ -197,7 +220,7 @@ fn change_grant(change: pb::ChangeGrant) -> Result<(Arc<str>, Grant), Status> {
     if users.iter().any(|user| user.is_empty() || user.chars().any(char::is_control)) {
         return Err(invalid("grant.users", "has an empty name, or a control character"));
     }
-    Ok((account_name(&change.account)?, grant))
+    Ok(grant)
 }
 
 fn token_id(text: &str, path: &str) -> Result<TokenId, Status> {
@@ -233,5 +256,6 @@ fn account_token(token: &pb::AccountToken, now: Moment) -> Result<AccountToken, 
         until: (token.ttl_ms > 0).then(|| now.plus_ms(token.ttl_ms)),
         from: token.from.iter().map(network).collect::<Result<_, _>>()?,
         browser: false,
+        session: None,
     })
 }

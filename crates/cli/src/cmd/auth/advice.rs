@@ -25,7 +25,7 @@ pub(crate) fn needs(verb: &Verb) -> Vec<(Permission, Subtree)> {
     };
     match verb {
         Verb::Agent(AgentVerb::Gone { revoke: true, .. })
-        | Verb::Auth(AuthVerb::JoinToken(_))
+        | Verb::Auth(AuthVerb::JoinToken(_) | AuthVerb::Provider(_))
         | Verb::Admin(AdminVerb::FinishRestore)
         | Verb::Framework(FrameworkVerb::Give { .. }) => everywhere(Permission::ChangeAccess),
         Verb::Agent(

@@ -4,6 +4,7 @@ pub(crate) mod advice;
 mod create;
 pub(crate) mod keys;
 pub(crate) mod machines;
+mod providers;
 mod status;
 pub(crate) mod tokens;
 
@@ -50,6 +51,7 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
                 &sentence,
             )?;
         }
+        AuthVerb::Provider(verb) => Box::pin(providers::run(cluster, verb, out)).await?,
         AuthVerb::Withdraw(args) => {
             let (account, grant) = given(&args);
             access::change(&cluster.admin, Order::Withdraw(tokens::change_grant(&account, &grant))).await?;

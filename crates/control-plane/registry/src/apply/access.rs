@@ -44,6 +44,7 @@ impl Step<'_> {
             AccessOrder::GiveFramework { framework, account } => self.give_framework(*framework, account),
             AccessOrder::PutSecret(secret) => self.put_secret(secret),
             AccessOrder::DeleteSecret { role, name } => self.delete_secret(role, name),
+            AccessOrder::Provider(order) => self.change_provider(order),
             AccessOrder::PutMachine(record) => {
                 self.put_machine(record.clone());
                 Ok(())
@@ -67,7 +68,7 @@ impl Step<'_> {
         self.tell(Change::Access(change));
     }
 
-    fn access_meta(&mut self) -> &mut AccessMeta {
+    pub(super) fn access_meta(&mut self) -> &mut AccessMeta {
         Arc::make_mut(&mut self.state.access.meta)
     }
 
@@ -320,7 +321,7 @@ impl Step<'_> {
 
     // Accounts.
 
-    fn check_new_token(&self, token: TokenId) -> Result<(), Rejection> {
+    pub(super) fn check_new_token(&self, token: TokenId) -> Result<(), Rejection> {
         let access = &self.state.access;
         match access.join_tokens.contains(&token) || access.token_accounts.contains(&token) {
             true => Err(Rejection::TokenExists),
@@ -342,6 +343,7 @@ impl Step<'_> {
 
     fn grant(&mut self, name: &Arc<str>, grant: &Grant) -> Result<(), Rejection> {
         let known = self.state.access.account(name).cloned();
+        check_not_derived(known.as_ref())?;
         if known.is_none() && self.state.access.accounts.len() >= ACCOUNTS_MAX {
             return Err(Rejection::TooManyAccounts);
         }
@@ -359,15 +361,11 @@ impl Step<'_> {
         Ok(())
     }
 
-    /// Without users, the account loses the role's grants for all users. Modifiers narrow the match in the same way.
     fn withdraw(&mut self, name: &Arc<str>, grant: &Grant) -> Result<(), Rejection> {
         let mut account = self.known_account(name)?;
-        let stays = |known: &&Grant| {
-            (known.policy, &known.roles) != (grant.policy, &grant.roles)
-                || !(grant.users.is_empty() || grant.users == known.users)
-                || grant.modifiers().iter().any(|(it, adds)| known.permissions.contains(it) != *adds)
-        };
-        let grants: Arc<[Grant]> = account.grants.iter().filter(stays).cloned().collect();
+        check_not_derived(Some(&account))?;
+        let grants: Arc<[Grant]> =
+            account.grants.iter().filter(|known| !withdraws(grant, known)).cloned().collect();
         if grants.len() == account.grants.len() {
             return Err(Rejection::UnknownGrant);
         }
@@ -380,7 +378,10 @@ impl Step<'_> {
         let mut account = self.known_account(name)?;
         self.check_new_token(token.id)?;
         let now = self.moment();
-        account.tokens.retain(|token| token.until.is_none_or(|until| !until.has_come(now)));
+        // Any other token would outlast its owner's membership.
+        check_not_derived(Some(&account).filter(|_| !token.browser))?;
+        let end = |token: &AccountToken| token.session.as_ref().map(|it| it.ends).or(token.until);
+        account.tokens.retain(|token| end(token).is_none_or(|end| !end.has_come(now)));
         if account.tokens.len() >= TOKENS_PER_ACCOUNT {
             let browsers = account.tokens.iter().enumerate().filter(|(_, token)| token.browser);
             let oldest = browsers.min_by_key(|(_, token)| token.until).map(|(at, _)| at);
@@ -400,13 +401,15 @@ impl Step<'_> {
         let mut account = account.clone();
         // Whoever had it may have signed in with it.
         let signed_in = account.tokens.iter().any(|known| known.id == token && !known.browser);
-        account.tokens.retain(|known| known.id != token && !(signed_in && known.browser));
+        account
+            .tokens
+            .retain(|known| known.id != token && !(signed_in && known.browser && known.session.is_none()));
         let name = Some(account.name.clone());
         self.change_account(account, AccessChange::TokenRevoked { token, account: name });
         Ok(())
     }
 
-    fn remove_account(&mut self, name: &Arc<str>) -> Result<(), Rejection> {
+    pub(super) fn remove_account(&mut self, name: &Arc<str>) -> Result<(), Rejection> {
         let grants = self.known_account(name)?.grants;
         self.state.access.drop_account(name);
         // A later account of the same name inherits nothing.
@@ -495,6 +498,22 @@ impl Step<'_> {
         let meta = self.access_meta();
         meta.last_version = meta.last_version.max(secret.version);
         self.tell_access(AccessChange::SecretDeleted { role: key.0, name: key.1 });
+        Ok(())
+    }
+}
+
+/// Without users, `asked` withdraws the role's grants for all users. Modifiers narrow the match in the same way.
+pub(super) fn withdraws(asked: &Grant, known: &Grant) -> bool {
+    (known.policy, &known.roles) == (asked.policy, &asked.roles)
+        && (asked.users.is_empty() || asked.users == known.users)
+        && asked.modifiers().iter().all(|(it, adds)| known.permissions.contains(it) == *adds)
+}
+
+/// The leader refuses this with advice, unless the account was created while the order was under way.
+fn check_not_derived(account: Option<&Account>) -> Result<(), Rejection> {
+    if account.is_some_and(|account| account.identity.is_some()) {
+        Err(Rejection::AccessChanged)
+    } else {
         Ok(())
     }
 }

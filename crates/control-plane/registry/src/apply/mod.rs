@@ -12,6 +12,7 @@ mod masters;
 mod networks;
 mod plan;
 mod preemption;
+mod providers;
 mod roles;
 mod site;
 mod tasks;

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use proffer_types::access::{Account, Node, NodeRole, Protection};
+use proffer_types::ClusterTime;
+use proffer_types::access::{Account, AccountToken, Node, NodeRole, Protection};
 use proffer_types::limits::{
     ACCOUNTS_MAX, ENDED_JOIN_TOKENS_MAX, GRANTS_PER_ACCOUNT, JOIN_TOKENS_MAX, NODES_MAX, SECRETS_BYTES_MAX,
     SECRETS_MAX, TOKENS_PER_ACCOUNT,
@@ -80,7 +81,7 @@ impl Registry {
 }
 
 /// What follows from a state may be any number of entries later.
-pub(super) fn access_step(a: &Access, b: &Access) -> Result<(), Violation> {
+pub(super) fn access_step(a: &Access, b: &Access, time: ClusterTime) -> Result<(), Violation> {
     let rises = a.meta.last_master <= b.meta.last_master && a.meta.last_version <= b.meta.last_version;
     ensure("the counters of masters and secrets do not go back", rises, String::new)?;
     for token in a.join_tokens() {
@@ -99,8 +100,15 @@ pub(super) fn access_step(a: &Access, b: &Access) -> Result<(), Violation> {
     }
     for account in a.accounts() {
         let Some(now) = b.account(&account.name) else { continue };
-        let changed = now != account;
-        let later = if changed { now.revision > account.revision } else { now.revision == account.revision };
+        // Sign-ins and renewals take nothing away, and must not fail the calls that are under way.
+        let stays = |token: &AccountToken| {
+            let end = token.session.as_ref().map(|it| it.ends).or(token.until);
+            end.is_some_and(|end| end.at <= time) || now.tokens.iter().any(|it| it.id == token.id)
+        };
+        let is_harmless =
+            now.identity.is_some() && now.grants == account.grants && account.tokens.iter().all(stays);
+        let later = now.revision > account.revision
+            || (now.revision == account.revision && (now == account || is_harmless));
         ensure("a change of an account raises its revision", later, || format!("{account:?}, then {now:?}"))?;
     }
     for secret in a.secrets() {

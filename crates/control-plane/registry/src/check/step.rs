@@ -38,7 +38,7 @@ impl Difference<'_> {
             }
         }
         new_ids(before, new, &retired)?;
-        access_step(old.access(), after.access())?;
+        access_step(old.access(), after.access(), after.time())?;
         for agent in old.agents() {
             after.agent(agent.id).map_or(Ok(()), |now| agent_step(agent, now))?;
         }

@@ -76,7 +76,7 @@ fn join_token(id: u64, node: NodeKind, uses: u32, until: u64) -> JoinToken {
 
 fn account_token(id: u64, until: Option<u64>, browser: bool) -> AccountToken {
     let until = until.map(|until| Moment { at: ClusterTime(until), wall_ms: WALL + until });
-    AccountToken { id: TokenId(id), secret: [2; 32], until, from: Vec::new(), browser }
+    AccountToken { id: TokenId(id), secret: [2; 32], until, from: Vec::new(), browser, session: None }
 }
 
 fn authority(number: u32) -> Authority {

@@ -13,6 +13,7 @@ mod groups;
 mod maintenance;
 mod networks;
 mod nodes;
+mod providers;
 mod random;
 mod random_claims;
 mod reservations;

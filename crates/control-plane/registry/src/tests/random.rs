@@ -285,7 +285,8 @@ impl World<'_> {
             16..=17 => {
                 let until = self.rng.chance(50).then_some(until(at));
                 let browser = self.rng.chance(50);
-                let token = AccountToken { id: token, secret: [0; 32], until, from: vec![], browser };
+                let token =
+                    AccountToken { id: token, secret: [0; 32], until, from: vec![], browser, session: None };
                 AccessOrder::AddToken { account, token }
             }
             18 => AccessOrder::RemoveAccount { account },

@@ -265,6 +265,7 @@ impl Default for Data {
                 to: "/ui/tasks?state=RUNNING".into(),
                 problem: "The token is mistyped: its checksum does not match; copy it again".into(),
                 typed: Default::default(),
+                providers: Vec::new(),
             },
             no_leader: NoLeader {
                 masters: vec![

@@ -26,7 +26,8 @@ fn filled(text: &str) -> Data {
     data.frame.sort = Sort::new(text, own());
     data.tasks.found_agents.first = vec![(own(), own())];
     let typed = proffer_pages::Typed { action: own(), fields: vec![(own(), own())] };
-    data.sign_in = SignIn { host: own(), to: own(), problem: own(), typed };
+    data.sign_in =
+        SignIn { host: own(), to: own(), problem: own(), typed, providers: vec![(own(), "/ui".into())] };
     for notice in &mut data.overview.attention {
         (notice.title, notice.text, notice.href) = (own(), own(), own());
     }

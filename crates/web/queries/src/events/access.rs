@@ -23,7 +23,12 @@ pub(super) fn kind(change: &AccessChange) -> Option<&'static str> {
         AccessChange::FrameworkTaken { .. } => "ACCESS_FRAMEWORK_TAKEN",
         AccessChange::SecretPut { .. } => "ACCESS_SECRET_PUT",
         AccessChange::SecretDeleted { .. } => "ACCESS_SECRET_DELETED",
+        AccessChange::ProviderChanged { .. } => "ACCESS_PROVIDER_CHANGED",
+        AccessChange::ProviderRemoved { .. } => "ACCESS_PROVIDER_REMOVED",
+        AccessChange::GrantsDerived { .. } => "ACCESS_GRANTS_CHANGED",
+        AccessChange::SignedIn { .. } => "ACCESS_SIGNED_IN",
         AccessChange::MastersTrusted { .. }
+        | AccessChange::SessionRenewed
         | AccessChange::SecretResealed { .. }
         | AccessChange::AgentBound { .. }
         | AccessChange::AgentUnbound { .. }
@@ -50,7 +55,11 @@ pub(super) fn parts(access: &Access, change: &AccessChange) -> Vec<Subtree> {
             of(&[left, std::slice::from_ref(grant)].concat())
         }
         AccessChange::AccountRemoved { grants, .. } => of(grants),
+        AccessChange::GrantsDerived { account, before } => {
+            of(&[access.account(account).map_or(&[][..], |account| &account.grants), before].concat())
+        }
         AccessChange::Granted { account, .. }
+        | AccessChange::SignedIn { account, .. }
         | AccessChange::TokenAdded { account, .. }
         | AccessChange::TokenRevoked { account: Some(account), .. }
         | AccessChange::FrameworkGiven { account, .. }
@@ -115,6 +124,22 @@ fn what(access: &Access, change: &AccessChange, cell: CellTag) -> String {
         }
         AccessChange::Withdrawn { account, grant } => format!("account {account} lost {}", granted(grant)),
         AccessChange::AccountRemoved { account, .. } => format!("account {account} was removed"),
+        AccessChange::ProviderChanged { provider } => format!("identity provider {provider} was changed"),
+        AccessChange::ProviderRemoved { provider } => format!("identity provider {provider} was removed"),
+        AccessChange::SignedIn { account, token } => format!("account {account} signed in: token {token}"),
+        AccessChange::GrantsDerived { account, .. } => {
+            match Vec::from_iter(access.account(account).iter().flat_map(|it| it.grants.iter()).map(granted))
+                .as_slice()
+            {
+                [] => {
+                    format!("account {account} matches no rule of its provider, so its sessions have ended")
+                }
+                [first, _, _, _, _, more @ ..] => {
+                    format!("account {account} now has {first} and {} other grants", more.len() + 4)
+                }
+                grants => format!("account {account} now has {}", grants.join(", ")),
+            }
+        }
         AccessChange::FrameworkGiven { framework, account } => {
             format!("framework {} was given to account {account}", framework.text(cell))
         }
@@ -163,8 +188,14 @@ mod tests {
             let grant = Grant::parse(grant).expect("a grant");
             AccessOrder::Grant { account: account.into(), grant }
         };
-        let token =
-            AccountToken { id: TokenId(1), secret: [1; 32], until: None, from: Vec::new(), browser: false };
+        let token = AccountToken {
+            id: TokenId(1),
+            secret: [1; 32],
+            until: None,
+            from: Vec::new(),
+            browser: false,
+            session: None,
+        };
         let former = Grant::parse("framework:engineering").expect("a grant");
         let orders = [
             grant("ci", "framework:eng"),

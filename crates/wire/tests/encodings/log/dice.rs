@@ -39,7 +39,7 @@ pub(crate) struct Dice {
 }
 
 /// Whatever this program knows.
-const NEWEST: u32 = 8;
+const NEWEST: u32 = 9;
 
 impl Dice {
     /// How many there are of something in its version.
@@ -757,6 +757,7 @@ impl Dice {
                 previous_ca_tokens: self.token_ids(),
                 machines: if self.version > 7 { self.some(3, Self::machine) } else { Vec::new() },
                 unknown_agents: (self.version > 7 && self.flag()).then(|| self.some(3, Self::unknown_agent)),
+                providers: if self.version > 8 { self.some(2, Self::provider) } else { Vec::new() },
             }),
             11 => Segment::Nodes(self.some(3, Self::node)),
             12 => Segment::AgentKeys(self.some(3, |dice| (AgentId(dice.number()), KeyId(dice.digest())))),
@@ -766,6 +767,7 @@ impl Dice {
                 revision: dice.number(),
                 grants: dice.some(3, Self::grant).into(),
                 tokens: dice.some(3, Self::account_token),
+                identity: (dice.version > 8 && dice.flag()).then(|| dice.identity()),
             })),
             15 => Segment::Secrets(self.some(3, Self::secret)),
             16 => Segment::StateEntries(self.some(3, |dice| {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use proffer_types::access::provider::{Claims, Identity, Provider, ProviderOrder, Rule, Session};
 use proffer_types::access::{
     AccessOrder, AccountToken, Authority, JoinToken, KeyId, Network, Node, NodeKind, NodeRole, Policy,
     Protection, Secret, Subtree, TokenId,
@@ -69,6 +70,11 @@ impl Dice {
                 Network::parse(dice.of(&["10.1.0.0/16", "::/0", "fd00::1", "0.0.0.0/0"])).unwrap()
             }),
             browser: self.flag(),
+            session: (self.version > 8 && self.flag()).then(|| Session {
+                refresh: self.digest().to_vec(),
+                confirmed: self.moment(),
+                ends: self.moment(),
+            }),
         }
     }
 
@@ -100,14 +106,70 @@ impl Dice {
         }
     }
 
+    fn conditions(&mut self) -> Claims {
+        self.some(3, |dice| (dice.word(), dice.text())).into_iter().collect()
+    }
+
+    fn rule(&mut self) -> Rule {
+        Rule { claims: self.conditions(), grant: self.grant() }
+    }
+
+    pub(super) fn provider(&mut self) -> Provider {
+        Provider {
+            name: self.word().into(),
+            issuer: self.text(),
+            audience: self.text(),
+            for_pipelines: self.flag(),
+            client_secret: self.digest().to_vec(),
+            ca: self.text(),
+            scopes: self.some(3, Self::word),
+            dashboard: self.text(),
+            session_ms: self.number(),
+            recheck_ms: self.number(),
+            rules: self.some(3, Self::rule).into_iter().collect(),
+        }
+    }
+
+    pub(super) fn identity(&mut self) -> Identity {
+        let matched = self.some(3, Self::conditions).into_iter().collect();
+        Identity { provider: self.word().into(), subject: self.text(), matched }
+    }
+
+    fn provider_order(&mut self) -> ProviderOrder {
+        match self.below(5) {
+            0 => ProviderOrder::Put(self.provider()),
+            1 => ProviderOrder::Remove { provider: self.word().into() },
+            2 => ProviderOrder::SetRule {
+                provider: self.word().into(),
+                rule: self.rule(),
+                present: self.flag(),
+            },
+            3 => ProviderOrder::SignIn {
+                account: self.word().into(),
+                issuer: self.text(),
+                identity: self.identity(),
+                token: self.account_token(),
+                proof: self.text(),
+            },
+            _ => ProviderOrder::Renew {
+                token: TokenId(self.number()),
+                matched: self.maybe(|dice| dice.identity().matched),
+                refresh: self.digest().to_vec(),
+                confirmed: self.moment(),
+            },
+        }
+    }
+
     pub(super) fn access_order(&mut self) -> AccessOrder {
         let account = Arc::from(self.word());
         let kinds = match self.version {
             ..=4 => 15,
             5..=7 => 18,
-            _ => 21,
+            8 => 21,
+            _ => 26,
         };
         match self.below(kinds) {
+            21.. => AccessOrder::Provider(Box::new(self.provider_order())),
             18 => AccessOrder::PutMachine(self.machine()),
             19 => AccessOrder::NoteUnknownAgent(self.unknown_agent()),
             20 => AccessOrder::FinishRestore,
