@@ -55,6 +55,7 @@ mod services;
 mod signin;
 mod simulator;
 mod software;
+mod sso;
 mod standby;
 mod start;
 mod state_store;
