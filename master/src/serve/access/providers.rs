@@ -252,6 +252,9 @@ impl SignInService for Providers {
         request: Request<pb::FinishSignInRequest>,
     ) -> Result<Response<pb::FinishSignInResponse>, Status> {
         let (from, request) = (encrypted(&request)?.from, request.into_inner());
+        if request.attempt.is_empty() {
+            return Err(invalid("attempt", "it is missing"));
+        }
         Ok(Response::new(Box::pin(self.sign_in.finish(&request.attempt, &request.query, from)).await?.0))
     }
 
@@ -260,6 +263,9 @@ impl SignInService for Providers {
         request: Request<pb::ExchangeTokenRequest>,
     ) -> Result<Response<pb::ExchangeTokenResponse>, Status> {
         encrypted(&request)?;
+        if request.get_ref().id_token.is_empty() {
+            return Err(invalid("id_token", "it is missing"));
+        }
         let session = Box::pin(self.sign_in.exchange(request.get_ref().id_token.trim())).await?;
         Ok(Response::new(pb::ExchangeTokenResponse { session: Some(session) }))
     }
