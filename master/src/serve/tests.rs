@@ -668,6 +668,7 @@ async fn health_and_reflection_are_served() {
         "problems.v1.Problem",
         "proxy.v1.Proxy",
         "scaling.v1.Scaling",
+        "signin.v1.SignIn",
     ];
     let served = services.map(|name| format!("proffer.{name}Service"));
     let ours: Vec<_> = names.iter().filter(|name| name.starts_with("proffer.")).collect();
