@@ -7,7 +7,7 @@ const provider = await addProvider(...process.argv.slice(2));
 await ok('admin', 'auth provider grant corp viewer:ads --group ads');
 await provider.setGroups('ann', ['eng', 'ads']);
 await provider.setGroups('bob', ['eng']);
-await provider.setGroups('cy', [...Array.from({ length: 500 }, (_, number) => `group-${number}`), 'eng']);
+await provider.setGroups('cyd', [...Array.from({ length: 500 }, (_, number) => `group-${number}`), 'eng']);
 await provider.setGroups('dee', ['group-1']);
 const shows = async (page, text) => assert.match(await page.textContent('body'), text);
 const signsIn = async (name, ...more) => {
@@ -24,8 +24,8 @@ assert.equal(page.url(), `${dashboard}/ui/services`);
 await shows(page, /Signed in as corp:ann@example.com/);
 await signsIn('ann', '', killLeader);
 await signsIn('bob', BROWSER, killLeader);
-await signsIn('cy');
-await shows(await inDashboard('cy'), /Signed in as corp:cy@example.com/);
+await signsIn('cyd');
+await shows(await inDashboard('cyd'), /Signed in as corp:cyd@example.com/);
 isRefused(await inTerminal('dee'), /matches no rule .* groups=group-1/);
 await shows(await inDashboard('dee'), /matches no rule/);
 
@@ -45,10 +45,10 @@ await until('the loss of a group', async () => !await may('ann', 'task.view ads'
 assert(await may('ann', 'task.kill eng'));
 await provider.remove('bob');
 await until('the end of a removed person', async () => !await may('bob', 'task.kill eng'));
-const { id } = (await sessions('cy')).find(token => !token.browser);
+const { id } = (await sessions('cyd')).find(token => !token.browser);
 await ok('admin', `auth revoke ${id}`);
-assert(!await may('cy', 'task.kill eng'));
-assert.equal((await sessions('cy')).length, 1, "the browser's session stays");
+assert(!await may('cyd', 'task.kill eng'));
+assert.equal((await sessions('cyd')).length, 1, "the browser's session stays");
 
 console.log('While the provider is down, the cause is shown, and sessions and tokens work.');
 await provider.suspend();
@@ -63,9 +63,9 @@ await shows(page, /Signed in as corp:ann@example.com/);
 await provider.resume();
 await until('the end of the problem', async () => !await isReported());
 
-await signsIn('cy');
+await signsIn('cyd');
 await ok('admin', 'auth provider withdraw corp operator:eng --group eng');
-assert(!await may('cy', 'task.kill eng') && !await isSignedIn(page));
+assert(!await may('cyd', 'task.kill eng') && !await isSignedIn(page));
 await ok('admin', 'auth provider remove corp --yes');
 assert.doesNotMatch(await ok('admin', 'auth status'), /corp:/);
 assert.deepEqual(await tasks(), running);
