@@ -79,6 +79,7 @@ with Cluster(agents=3) as cluster:
     def write_more() -> None:
         retry("a write", 120, lambda: put(len(written)))
         written.add(len(written))
+        # Limits the rate, so that the removal does not have to move gigabytes.
         time.sleep(0.5)
 
     def has_equal_copies() -> bool:

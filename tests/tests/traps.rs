@@ -44,7 +44,7 @@ async fn a_cluster_without_an_administrator_answers_nobody_but_root() {
             // Joining needs a token, and there is none.
             let expected = match rpc.permission() {
                 Permission::Ask => let_in,
-                // Signing in is open to strangers, and fails without a provider.
+                // Signing in needs no token, and fails without a provider.
                 Permission::Join if rpc.path().contains("SignInService") => {
                     !let_in || (matches!(way, Way::Tls(..)) && !told.starts_with("0 "))
                 }

@@ -284,9 +284,9 @@ impl SignIn {
         let (issuer, proof) = (provider.issuer.clone(), decide::proof(subject, claims));
         let order =
             ProviderOrder::SignIn { account: account.clone(), issuer, identity, token: stored, proof };
-        let stranger = Sight::new(Caller::anonymous(), Rights::Nobody);
+        let anonymous = Sight::new(Caller::anonymous(), Rights::Nobody);
         self.handle
-            .change_access(stranger, AccessOrder::Provider(Box::new(order)))
+            .change_access(anonymous, AccessOrder::Provider(Box::new(order)))
             .await
             .map_err(|it| status::refused(&it))?;
         let _ = timeout(
