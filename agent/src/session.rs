@@ -270,7 +270,8 @@ impl Worker {
         let is_due = self.complained.as_ref().is_none_or(|(at, before)| {
             at.elapsed() >= if *before == why { COMPLAIN } else { COMPLAIN_CHANGED }
         });
-        if is_due {
+        // Without a failure, the agent has only replaced a session that was still opening.
+        if is_due && !why.is_empty() {
             tracing::warn!(masters = self.masters.join(","), why, "no session with a master; trying again");
             self.complained = Some((Instant::now(), why));
         }

@@ -57,7 +57,7 @@ impl std::fmt::Display for Disconnect {
             Self::LeaderChanged => "the leader changed within the session",
             Self::Confused => "the master sent a message that does not fit this session",
             Self::UnknownAgent => "the cluster has no record of this agent",
-            Self::OfferChanged => "this agent's resources have changed",
+            Self::OfferChanged => "this agent's resources or conditions have changed",
         })
     }
 }
