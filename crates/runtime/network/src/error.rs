@@ -74,6 +74,9 @@ pub enum Error {
         #[source]
         source: io::Error,
     },
+    /// A WireGuard device cannot be set up. The text is the remedy.
+    #[error("{0}")]
+    WireGuard(String),
     /// The node has no block with this address.
     #[error("the named network of {0} is not installed on this node: `proffer agent explain` says why")]
     NotInstalled(std::net::Ipv4Addr),

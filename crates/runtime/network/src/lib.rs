@@ -1,7 +1,7 @@
 //! Networks for the containers of one node.
 //!
-//! The crate connects containers and nothing else: it starts no process, gives out no host ports (they belong to a
-//! task already), knows nothing of tasks, and changes no link, rule or namespace that it has not made. What it makes
+//! The crate connects containers and nothing else: it starts no process but `wireguard-go`, gives out no host ports (they
+//! belong to a task already), knows nothing of tasks, and changes no link, rule or namespace that it has not made. What it makes
 //! is called `proffer…`. The exceptions are one setting of the node's own links (`gateway.rs`) and the routing rules that
 //! restrict it (`guard.rs`).
 //!

@@ -14,7 +14,7 @@ const NETWORKS: &[&str] = &["cli", "containerizer", "network", "tests"];
 const PYTHON: &[&str] = &["cli", "containerizer", "executor", "launcher", "disks", "tests"];
 
 /// Each tool, and the packages whose tests use it, without their prefix `proffer-`.
-const TOOLS: [(Needed, &[&str]); 37] = [
+const TOOLS: [(Needed, &[&str]); 40] = [
     (("cc", "gcc libc6-dev", "to link the binaries"), ALL),
     (("sh", "dash", "as the command of tasks"), ALL),
     (("git", "git", "to list the repository's files"), &["xtask"]),
@@ -26,6 +26,9 @@ const TOOLS: [(Needed, &[&str]); 37] = [
     (("ip", "iproute2", "to create network namespaces"), ALL),
     (("mke2fs", "e2fsprogs", "to give each cluster a disk"), &["agent", "cli", "tests"]),
     (("nft", "nftables", "to inspect and change firewall rules"), NETWORKS),
+    (("tcpdump", "tcpdump", "to look for cleartext between nodes"), &["cli", "tests"]),
+    (("wireguard-go", "wireguard-go", "to encrypt where the kernel cannot"), &["cli", "network", "tests"]),
+    (("wg", "wireguard-tools", "to inspect WireGuard devices"), CLUSTERS),
     (("iptables-nft", "iptables", "to add rules as Docker does"), &["network"]),
     (("pgrep", "procps", "to find the processes of tasks"), &["cli"]),
     (("mkfs.btrfs", "btrfs-progs", "to create disks with quotas"), DISKS),

@@ -15,7 +15,7 @@ use crate::{install, workspace};
 const LINES: [&str; 2] = ["linux-image-6.12-cloud-amd64", "linux-image-cloud-amd64"];
 const APT_LIMIT: Duration = Duration::from_secs(180);
 /// What tests mount: disks in files, roots of containers, and file systems with quotas. And the links and rules of networks.
-const MODULES: [&str; 19] = [
+const MODULES: [&str; 20] = [
     "loop",
     "overlay",
     "quota_v2",
@@ -24,6 +24,7 @@ const MODULES: [&str; 19] = [
     "veth",
     "macvlan",
     "vxlan",
+    "wireguard",
     "bridge",
     "dummy",
     "nf_tables",

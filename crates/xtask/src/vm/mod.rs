@@ -34,9 +34,10 @@ const TESTS: [(&str, &[&str]); 6] = [
 ];
 /// Package, test program and tests that are enough to see that each controller of cgroup v2 does what is promised:
 /// `cgroup::` has memory, cpu, pids, devices, io, cpuset, hugetlb and the end of a whole group. And that disks have limits by
-/// projects, which the host's kernel may lack.
-const SHORT: [(&str, &str, &[&str]); 4] = [
+/// projects, and that the kernel's WireGuard works, both of which the host's kernel may lack.
+const SHORT: [(&str, &str, &[&str]); 5] = [
     ("proffer-disks", "limits", &["every::ext4::an_overlay", "every::ext4::keys", "every::xfs::an_overlay"]),
+    ("proffer-network", "proffer_network", &["meshes::"]),
     (
         "proffer-launcher",
         "container",
@@ -283,6 +284,7 @@ mod tests {
             let ours = [
                 "crates/runtime/disks",
                 "crates/runtime/launcher",
+                "crates/runtime/network",
                 "crates/runtime/containerizer",
                 "tests/tests",
             ];

@@ -18,8 +18,8 @@ use super::expression::Verdict::{Accept, Drop};
 use super::expression::{Rule, Way};
 use super::*;
 use crate::overlay::{
-    DOCKER_DNS, EDGE_GROUP, EXEMPT_MARK, Isolation, Loopback, NamedNetwork, ROUTE_MARK, STABLE_RANGE,
-    TUNNEL_RANGE,
+    DOCKER_DNS, EDGE_GROUP, EXEMPT_MARK, Isolation, Loopback, NamedNetwork, PROBE_RANGE, ROUTE_MARK,
+    STABLE_RANGE, TUNNEL_RANGE,
 };
 
 const NETWORKS: &str = "networks";
@@ -42,6 +42,8 @@ pub(crate) struct Table {
     pub(crate) links: Vec<(Ipv4Net, String)>,
     /// The tunnel's link, its port, and the nodes at its other ends.
     pub(crate) tunnel: Option<(String, u16, Vec<Ipv4Addr>)>,
+    /// The links of the WireGuard meshes.
+    pub(crate) meshes: Vec<String>,
     /// This node's address inside the tunnel.
     pub(crate) inner: Ipv4Addr,
     /// See [`Stable`](crate::overlay::Stable).
@@ -173,7 +175,19 @@ impl Table {
         }
         chain.add(|it| from_outside(it).listed(Source, true, NETWORKS).verdict(Drop));
         chain.add(|it| from_outside(it).address(Source, true, TUNNEL_RANGE).verdict(Drop));
-        if let Some((link, port, _)) = &self.tunnel {
+        for link in &self.meshes {
+            chain.add(|it| {
+                it.link(Way::In, true, link)
+                    .address(Source, true, PROBE_RANGE)
+                    .address(Destination, true, PROBE_RANGE)
+                    .protocol(libc::IPPROTO_ICMP as u8)
+                    .verdict(Accept)
+            });
+        }
+        if !self.meshes.is_empty() {
+            chain.add(|it| it.address(Destination, true, PROBE_RANGE).verdict(Drop));
+        }
+        for link in self.meshes.iter().chain(self.tunnel.iter().map(|(link, ..)| link)) {
             for end in [Source, Destination] {
                 chain.add(|it| {
                     it.link(Way::In, true, link)
@@ -182,6 +196,8 @@ impl Table {
                         .verdict(Drop);
                 });
             }
+        }
+        if let Some((_, port, _)) = &self.tunnel {
             // VXLAN is not authenticated, and a container's packets would leave with the node's address.
             chain.add(|it| {
                 it.protocol(UDP).destination_port(*port).link_inside(Way::In, PREFIX).verdict(Drop)

@@ -85,6 +85,14 @@ pub(super) fn add_tunnel(
     })
 }
 
+/// Creates a device of the kernel's WireGuard, down.
+pub(super) fn add_wireguard(socket: &mut Socket, name: &str) -> io::Result<()> {
+    send(socket, RTM_NEWLINK, CREATE | EXCLUSIVE, &link_header(0, false), |link| {
+        link.text(IFLA_IFNAME, name);
+        link.nest(IFLA_LINKINFO, |info| info.text(IFLA_INFO_KIND, "wireguard"));
+    })
+}
+
 /// Creates a pair of links, down. A sink resolves no addresses: it sends frames to its own, which the other end discards.
 pub(super) fn add_pair(
     socket: &mut Socket,

@@ -10,15 +10,21 @@
 //! are in a table of the agent's own, which a packet reaches only if it stays within its network, or if nftables has seen and
 //! marked it (`nftables/overlay.rs`). So after `nft flush ruleset` each network keeps working, and nothing enters it.
 //!
+//! With encryption, a WireGuard device takes the place of the tunnel (`mesh.rs`). The VXLAN link is then removed, so no flush of
+//! the ruleset lets cleartext in, and without the device packets end in the sink.
+//!
 //! A network has a pair of its own so that the link on which a packet arrives proves its sender's network.
 
 mod kernel;
 mod loopback;
+mod mesh;
 mod probe;
+mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, UdpSocket};
+use std::time::Duration;
 
 use ipnet::Ipv4Net;
 
@@ -29,7 +35,10 @@ use crate::route::{self, Link, Mac};
 use crate::{Error, Options, Protocol, nftables, sysctl};
 use kernel::{Route, Rule};
 pub use loopback::Loopback;
-pub use probe::{Reach, probe, respond};
+pub(crate) use mesh::PROBE_RANGE;
+pub use mesh::{Encryption, KeyPair, Mesh};
+pub use probe::{Reach, probe, probe_mesh, respond};
+pub use wireguard::check_wireguard;
 
 /// The addresses that nodes have inside the tunnel. The first is every container's gateway.
 pub const TUNNEL_RANGE: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(240, 128, 0, 0), 9);
@@ -46,6 +55,8 @@ pub const EXEMPT_MARK: u32 = 0x40_0000;
 pub(crate) const ROUTE_MARK: u32 = 0x80_0000;
 /// The outer IPv4, UDP and VXLAN headers, and the inner Ethernet header.
 const OVERHEAD: u32 = 50;
+/// How long `wireguard-go` may keep its port after its link is removed.
+const EXIT_TIME: Duration = Duration::from_secs(1);
 
 /// The named networks of a cluster, as one node sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -59,6 +70,7 @@ pub struct Plan {
     pub peers: BTreeMap<u64, Peer>,
     /// The tunnel's UDP port.
     pub port: u16,
+    pub encryption: Encryption,
     pub stable: Stable,
     pub isolation: Isolation,
     pub loopback: Loopback,
@@ -129,13 +141,18 @@ pub struct Findings {
     pub is_installed: bool,
     /// The loopback ports that other programs have.
     pub busy_ports: BTreeSet<(Protocol, u16)>,
+    /// The peers that are on other machines.
+    pub remote: BTreeSet<u64>,
+    /// Why a mesh that carries no traffic is not set up.
+    pub mesh_failure: Option<String>,
 }
 
 impl Plan {
     /// The largest packet that passes between all nodes.
     pub fn mtu(&self) -> u32 {
         let smallest = self.own.iter().chain(self.peers.values()).map(|peer| peer.mtu).min();
-        smallest.unwrap_or(gateway::MTU_DEFAULT).saturating_sub(OVERHEAD)
+        let overhead = if self.encryption.meshes.is_empty() { OVERHEAD } else { mesh::OVERHEAD };
+        smallest.unwrap_or(gateway::MTU_DEFAULT).saturating_sub(overhead)
     }
 
     /// Whether `address` is in this network, and in one of this node's blocks.
@@ -158,6 +175,9 @@ pub(crate) struct Overlay {
     /// The stable addresses for which conntrack was last cleaned.
     cleaned: Stable,
     held: loopback::Held,
+    /// See [`Findings`].
+    remote: BTreeSet<u64>,
+    mesh_failure: Option<String>,
 }
 
 impl Overlay {
@@ -171,6 +191,8 @@ impl Overlay {
             installed: None,
             cleaned: Stable::default(),
             held: loopback::Held::default(),
+            remote: BTreeSet::new(),
+            mesh_failure: None,
         }
     }
 
@@ -212,6 +234,8 @@ impl Overlay {
         let own = foreign.map(|route| route.to).chain(addresses.iter().map(|(_, address)| address.trunc()));
         Ok(Findings {
             busy_ports: self.held.missing(&self.plan.loopback),
+            remote: self.remote.clone(),
+            mesh_failure: self.mesh_failure.clone(),
             is_installed: links.iter().any(|link| link.alias == self.owner),
             mtu: advertised.map(|(index, _)| *index).or_else(default).and_then(link).map(|link| link.mtu),
             overlaps: own
@@ -228,7 +252,15 @@ impl Overlay {
         is_tampered: bool,
         has_containers: impl Fn(Ipv4Net) -> bool,
     ) -> Result<(), Error> {
-        let Some(own) = self.plan.own.clone() else { return self.remove(sockets).map(drop) };
+        (self.remote, self.mesh_failure) = Default::default();
+        let encryption = self.plan.encryption.clone();
+        let Some(own) = self.plan.own.clone() else {
+            self.remove(sockets)?;
+            // Or it would be given tasks that it cannot connect.
+            let must_encrypt =
+                encryption.sending.is_some() && self.plan.address.is_some_and(|it| !it.is_loopback());
+            return if must_encrypt { check_wireguard() } else { Ok(()) };
+        };
         let overlaps = self.inspect(&mut sockets.route)?.overlaps;
         let mut networks = self.plan.networks.clone();
         networks
@@ -246,20 +278,27 @@ impl Overlay {
             route::addresses(&mut sockets.route).map_err(Error::kernel("list the node's addresses"))?;
         let is_here =
             |address: Ipv4Addr| address.is_loopback() || addresses.iter().any(|(_, it)| it.addr() == address);
-        let remote: Vec<Peer> =
-            self.plan.peers.values().filter(|peer| !is_here(peer.address)).cloned().collect();
+        let mut remote = self.plan.peers.clone();
+        remote.retain(|_, peer| !is_here(peer.address));
         let has_tunnel = !own.address.is_loopback() && (!remote.is_empty() || self.plan.peers.is_empty());
         let port = self.plan.port;
         // Its settings cannot change, so other settings make another link.
-        let tunnel =
-            has_tunnel.then(|| self.names(&format!("tunnel {} {} {port}", own.address, own.inner)).0);
+        let tunnel = (has_tunnel && !encryption.refuses_cleartext)
+            .then(|| self.names(&format!("tunnel {} {} {port}", own.address, own.inner)).0);
+        let meshes = encryption.meshes.iter().filter(|_| has_tunnel);
+        let meshes: BTreeMap<String, &Mesh> =
+            meshes.map(|it| (self.names(&format!("mesh {} {:?}", it.port, it.key.public)).0, it)).collect();
+        self.remote.extend(remote.keys().filter(|_| has_tunnel));
         let sink = self.names("sink");
 
         let socket = &mut sockets.route;
         let links = route::links(socket).map_err(Error::kernel("list the node's links"))?;
         let wanted: Vec<&String> =
             local.values().chain([&sink]).map(|(name, _)| name).chain(&tunnel).collect();
-        for link in links.iter().filter(|link| link.alias == self.owner && !wanted.contains(&&link.name)) {
+        let is_stale = |link: &&Link| {
+            link.alias == self.owner && !wanted.contains(&&link.name) && !meshes.contains_key(&link.name)
+        };
+        for link in links.iter().filter(is_stale) {
             route::remove(socket, &link.name).map_err(Error::kernel("remove a link of a named network"))?;
         }
         // Peers and containers derive these addresses, and never learn that other software has changed one.
@@ -292,12 +331,24 @@ impl Overlay {
             kernel::add_pair(socket, name, lower, gateway::port(TUNNEL_RANGE).mac, *name == sink.0)
                 .map_err(Error::kernel("create the links of a named network"))?;
         }
+        // A mesh that fails must not keep the rest from being installed: traffic may use another one.
+        let patience = if links.iter().any(|link| is_stale(&link)) { EXIT_TIME } else { Duration::ZERO };
+        let mut prepare = |name: &str, mesh: &Mesh| {
+            if !exists(name) {
+                wireguard::create(socket, name, mesh.port, patience)?;
+            }
+            wireguard::configure(name, mesh, mesh.entries(&remote))
+        };
+        let prepared = Vec::from_iter(meshes.iter().map(|(name, mesh)| prepare(name, mesh)));
 
         // Before any link is up, and before any route leads to it.
         let table = nftables::overlay::Table {
             name: self.table(),
             links: local.iter().map(|(subnet, (name, _))| (*subnet, name.clone())).collect(),
-            tunnel: tunnel.clone().map(|name| (name, port, remote.iter().map(|peer| peer.address).collect())),
+            tunnel: tunnel
+                .clone()
+                .map(|name| (name, port, remote.values().map(|peer| peer.address).collect())),
+            meshes: meshes.keys().cloned().collect(),
             networks: networks.clone(),
             inner: own.inner,
             isolation: self.plan.isolation.clone(),
@@ -322,16 +373,22 @@ impl Overlay {
         }
 
         let links = route::links(socket).map_err(Error::kernel("list the node's links"))?;
-        let mut start = |name: &str, is_lower: bool| {
-            self.start(socket, &links, &addresses, name, (!is_lower).then_some(own.inner))
-        };
+        let mut start = |name: &str, address| self.start(socket, &links, &addresses, name, address);
         let mut pairs = BTreeMap::new();
         for (subnet, (name, lower)) in &local {
-            pairs.insert(*subnet, Pair { lower: start(lower, true)?, gateway: start(name, false)? });
+            pairs
+                .insert(*subnet, Pair { lower: start(lower, None)?, gateway: start(name, Some(own.inner))? });
         }
-        start(&sink.1, true)?;
-        let sink = start(&sink.0, false)?;
-        let tunnel_link = tunnel.as_deref().map(|name| start(name, false)).transpose()?;
+        start(&sink.1, None)?;
+        let sink = start(&sink.0, Some(own.inner))?;
+        let tunnel_link = tunnel.as_deref().map(|name| start(name, Some(own.inner))).transpose()?;
+        let (mut mesh_links, mut failures) = (BTreeMap::new(), BTreeMap::new());
+        for ((name, mesh), prepared) in meshes.iter().zip(prepared) {
+            // Also if it could not be configured now: it works with the peers that it has.
+            let started = start(name, Some(mesh::probe_address(mesh.port, own.inner)));
+            mesh_links.extend(started.as_ref().ok().map(|link| (mesh.port, *link)));
+            failures.extend(prepared.and(started).err().map(|error| (mesh.port, error)));
+        }
 
         let (number, mut routes) = (self.number(), BTreeSet::new());
         let sunk = networks.iter().map(|network| network.subnet).chain([TUNNEL_RANGE]);
@@ -342,21 +399,32 @@ impl Overlay {
         }
         let mut rules = BTreeSet::from([Rule::Marked]);
         for (subnet, (name, _)) in &local {
-            rules.extend([name].into_iter().chain(&tunnel).map(|link| Rule::Within(link.clone(), *subnet)));
+            let links = [name].into_iter().chain(&tunnel).chain(meshes.keys());
+            rules.extend(links.map(|link| Rule::Within(link.clone(), *subnet)));
         }
-        if let Some(link) = tunnel_link {
-            for peer in &remote {
-                kernel::add_peer(socket, link, peer.inner, mac(peer.inner), peer.address)
-                    .map_err(Error::kernel("add a peer of the tunnel"))?;
+        for (port, link) in &mesh_links {
+            routes.insert(Route { is_sink: true, to: mesh::probe_range(*port), link: *link, via: None });
+        }
+        if let Some(link) = encryption.sending.map_or(tunnel_link, |port| mesh_links.get(&port).copied()) {
+            for peer in remote.values() {
+                let via = Some(peer.inner).filter(|_| encryption.sending.is_none());
+                if via.is_some() {
+                    kernel::add_peer(socket, link, peer.inner, mac(peer.inner), peer.address)
+                        .map_err(Error::kernel("add a peer of the tunnel"))?;
+                }
                 let blocks = peer.blocks.iter().copied().filter(|block| network_of(block).is_some());
-                let all = blocks.chain([peer.inner.into()]);
-                routes.extend(all.map(|to| Route { is_sink: false, to, link, via: Some(peer.inner) }));
+                routes.extend(blocks.chain([peer.inner.into()]).map(|to| Route {
+                    is_sink: false,
+                    to,
+                    link,
+                    via,
+                }));
             }
         }
         let removed = kernel::set_routes(socket, number, own.inner, &routes)
             .map_err(Error::kernel("write the routes of named networks"))?;
         for (link, inner) in removed.iter().filter_map(|route| Some((route.link, route.via?))) {
-            if !remote.iter().any(|peer| peer.inner == inner) {
+            if !remote.values().any(|peer| peer.inner == inner) {
                 kernel::remove_peer(socket, link, inner, mac(inner))
                     .map_err(Error::kernel("remove a peer of the tunnel"))?;
             }
@@ -365,7 +433,10 @@ impl Overlay {
             .map_err(Error::kernel("write the routing rules of named networks"))?;
         self.pairs = pairs;
         self.forget_withdrawn(&mut sockets.netfilter, &own.blocks)
-            .map_err(Error::kernel("delete the conntrack entries of withdrawn tasks"))
+            .map_err(Error::kernel("delete the conntrack entries of withdrawn tasks"))?;
+        let fatal = encryption.sending.and_then(|port| failures.remove(&port));
+        self.mesh_failure = failures.values().next().map(ToString::to_string);
+        fatal.map_or(Ok(()), Err)
     }
 
     /// The kernel chooses a backend at a connection's first packet, and keeps it for as long as packets come.

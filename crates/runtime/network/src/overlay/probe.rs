@@ -1,13 +1,17 @@
 //! Tests the paths to other nodes with ICMP echo requests, which their kernels answer even while their agents are stopped.
 
 use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
 
-use nix::sys::socket::{AddressFamily, SockFlag, SockProtocol, SockType, setsockopt, socket, sockopt};
+use nix::sys::socket::{
+    AddressFamily, SockFlag, SockProtocol, SockType, SockaddrIn, bind, setsockopt, socket, sockopt,
+};
 
 use super::Peer;
+use super::mesh::probe_address;
 use crate::Error;
 
 const ATTEMPTS: u32 = 3;
@@ -32,12 +36,26 @@ pub enum Reach {
 /// # Errors
 /// If the kernel refuses a raw socket.
 pub fn probe(peers: &[Peer], mtu: u32) -> Result<Vec<Reach>, Error> {
+    probe_from(Ipv4Addr::UNSPECIFIED, peers, mtu)
+}
+
+/// Like [`probe`], but both ways through the mesh with this port, even if another tunnel carries the traffic.
+///
+/// # Errors
+/// Also if the node has no device in that mesh.
+pub fn probe_mesh(port: u16, own: Ipv4Addr, peers: &[Peer], mtu: u32) -> Result<Vec<Reach>, Error> {
+    let peers = peers.iter().map(|peer| Peer { inner: probe_address(port, peer.inner), ..peer.clone() });
+    probe_from(probe_address(port, own), &Vec::from_iter(peers), mtu)
+}
+
+fn probe_from(source: Ipv4Addr, peers: &[Peer], mtu: u32) -> Result<Vec<Reach>, Error> {
     let failed = || Error::kernel("send test packets");
     let both = peers.iter().flat_map(|peer| [(peer.inner, SMALL), (peer.inner, mtu as usize)]);
-    let inside = ping(&both.collect::<Vec<_>>()).map_err(failed())?;
+    let inside = ping(source, &both.collect::<Vec<_>>()).map_err(failed())?;
     let silent = peers.iter().zip(inside.chunks(2)).filter(|(_, answered)| !answered.contains(&true));
     let outside =
-        ping(&silent.map(|(peer, _)| (peer.address, SMALL)).collect::<Vec<_>>()).map_err(failed())?;
+        ping(Ipv4Addr::UNSPECIFIED, &silent.map(|(peer, _)| (peer.address, SMALL)).collect::<Vec<_>>())
+            .map_err(failed())?;
     let mut outside = outside.into_iter();
     let reach = |answered: &[bool]| match answered {
         [_, true] => Reach::All,
@@ -53,17 +71,18 @@ pub fn probe(peers: &[Peer], mtu: u32) -> Result<Vec<Reach>, Error> {
 /// # Errors
 /// If the kernel refuses a raw socket.
 pub fn respond(addresses: &[Ipv4Addr]) -> Result<Vec<bool>, Error> {
-    ping(&Vec::from_iter(addresses.iter().map(|address| (*address, SMALL))))
+    ping(Ipv4Addr::UNSPECIFIED, &Vec::from_iter(addresses.iter().map(|address| (*address, SMALL))))
         .map_err(Error::kernel("send test packets"))
 }
 
 /// Whether each address answers a packet of its size.
-fn ping(targets: &[(Ipv4Addr, usize)]) -> io::Result<Vec<bool>> {
+fn ping(source: Ipv4Addr, targets: &[(Ipv4Addr, usize)]) -> io::Result<Vec<bool>> {
     static RUNS: AtomicU16 = AtomicU16::new(0);
     // A raw socket also receives the replies to all other programs.
     let id = (std::process::id() as u16).wrapping_mul(251).wrapping_add(RUNS.fetch_add(1, Ordering::Relaxed));
     let raw = socket(AddressFamily::Inet, SockType::Raw, SockFlag::SOCK_CLOEXEC, SockProtocol::Icmp)?;
     setsockopt(&raw, sockopt::RcvBufForce, &BUFFER_BYTES)?;
+    bind(raw.as_raw_fd(), &SockaddrIn::from(SocketAddrV4::new(source, 0)))?;
     let (socket, mut answered, mut buffer) = (UdpSocket::from(raw), vec![false; targets.len()], [0; 128]);
     for _ in 0..ATTEMPTS {
         for ((number, (address, size)), _) in

@@ -3,5 +3,6 @@
 mod crash;
 mod firewall;
 mod life;
+mod meshes;
 mod reach;
 mod world;
