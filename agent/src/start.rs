@@ -107,8 +107,11 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     info.conditions.missing_features = missing;
     info.features.extend(config.oversubscribe.map(|_| features::REVOCABLE.to_owned()));
     info.features.extend(crate::cloud::feature(&*containerizer));
+    let network_keys = crate::networks::keys::Keys::load(&config.runtime_dir);
     if dns.has_server() {
-        info.features.insert(features::NAMED_NETWORKS.to_owned());
+        info.features.extend([features::NAMED_NETWORKS, features::NETWORK_ENCRYPTION].map(str::to_owned));
+        // A Hello without them would make the other nodes drop this one.
+        info.conditions.encryption.keys = network_keys.public();
         info.features.extend(config.cni.names().map(|name| proffer_types::network::cni_feature(&name)));
     }
     let has_default_ports =
@@ -162,8 +165,13 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     makers.0.cloud = cloud;
     makers.0.shared_dirs.clone_from(&config.role_shared_dirs);
     let cni = Cni::new(config.cni.clone(), &options.agent_instance, work_dir, runtime_dir);
-    makers.0.networks =
-        Networks::start(options.clone(), makers.0.discovery.clone(), cni, makers.0.news.clone());
+    makers.0.networks = Networks::start(
+        options.clone(),
+        makers.0.discovery.clone(),
+        cni,
+        network_keys,
+        makers.0.news.clone(),
+    );
     let (driver, handle) = Driver::new(core, store, containerizer, container, masters, keys.clone(), makers);
     if let Some(settings) = config.oversubscribe {
         driver.oversubscribe(settings, handle.clone());
@@ -259,6 +267,7 @@ pub fn clean_up(config: &Config) -> Result<()> {
     let _ = std::fs::remove_file(state_socket(config));
     let _ = std::fs::remove_dir_all(holds(&config.runtime_dir));
     let _ = std::fs::remove_file(crate::cloud::file(&config.runtime_dir));
+    let _ = std::fs::remove_file(crate::networks::keys::file(&config.runtime_dir));
     discovery::clean_up(&config.runtime_dir);
     let options = options(config)?;
     let cni = Cni::new(config.cni.clone(), &options.agent_instance, &config.work_dir, &config.runtime_dir);

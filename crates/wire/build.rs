@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 /// Messages of the admin API that the SDK exposes, and that can still gain fields.
-const OPEN: [&str; 15] = [
+const OPEN: [&str; 16] = [
     "AllowNetworkRequest",
     "CheckNetworkResponse",
     "ClusterSetting",
@@ -17,6 +17,7 @@ const OPEN: [&str; 15] = [
     "NetworkRule",
     "NetworkTask",
     "RemoveNetworkRequest",
+    "RotateNetworkKeysRequest",
     "SetSettingRequest",
     "VolumeMove",
 ];

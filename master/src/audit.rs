@@ -154,6 +154,7 @@ fn network(order: &NetworkOrder) -> String {
                 list(definition.roles.iter().map(ToString::to_string).collect())
             )
         }
+        NetworkOrder::RotateKeys => "rotate the keys".into(),
         NetworkOrder::Remove(network) => format!("remove network:{network}"),
         NetworkOrder::Allow { network, from, ports } | NetworkOrder::Deny { network, from, ports } => {
             let verb = if matches!(order, NetworkOrder::Allow { .. }) { "allow" } else { "deny" };

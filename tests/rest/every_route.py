@@ -25,13 +25,14 @@ STORAGE: dict[str, dict[str, Any]] = {
     "adopt_volume": {},
     "cancel_volume_move": {},
     "destroy_volume": {},
-    "set_setting": {"name": "network-pool", "value": "10.64.0.0/10"},
+    "set_setting": {"name": "network-encryption", "value": "true"},
     "create_network": {"name": "shop", "roles": "db", "subnet": "10.64.0.0/24"},
     "allow_network": {"from_": "nodes", "ports": "80"},
     "get_network": {},
     "check_network": {},
     "deny_network": {"from_": "nodes"},
     "remove_network": {},
+    "rotate_network_keys": {},
 }
 
 

@@ -4,6 +4,7 @@
 
 mod cni;
 mod compose;
+mod encryption;
 mod forged;
 mod overlay;
 mod published;

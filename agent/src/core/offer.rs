@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use proffer_types::agent::firewall::Chain;
 use proffer_types::agent::{Underlay, one_line};
+use proffer_types::network::encryption::Report;
 use proffer_types::resources::{Attribution, Quantities, ScalarKind};
 use proffer_types::{AgentInfo, Resources};
 
@@ -89,11 +90,18 @@ impl Core {
         self.report_conditions();
     }
 
+    /// The node has other keys, has completed a step of the overlay's encryption, or has found a fault in it.
+    pub fn on_encryption(&mut self, report: Report) {
+        self.info.conditions.encryption = report;
+        self.report_conditions();
+    }
+
     pub(super) fn report_conditions(&mut self) {
         let (reported, current) = (&self.offered.conditions, &self.info.conditions);
         if reported.firewall_drops != current.firewall_drops
             || reported.low_disk != current.low_disk
             || reported.underlay != current.underlay
+            || reported.encryption != current.encryption
             || reported.missing_features != current.missing_features
             || self.offered.features != self.info.features
         {

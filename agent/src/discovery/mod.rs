@@ -236,7 +236,10 @@ fn overlay_records<'a>(all: impl IntoIterator<Item = &'a pb::EndpointRecord>) ->
         !it.stable_names.is_empty() || !it.edge_ports.is_empty() || it.options.is_some()
     };
     let wanted = all.into_iter().filter(|it| {
-        it.network.is_some() || it.tunnel.is_some() || it.member.as_ref().is_some_and(has_rules)
+        it.network.is_some()
+            || it.tunnel.is_some()
+            || it.encryption.is_some()
+            || it.member.as_ref().is_some_and(has_rules)
     });
     wanted.filter_map(|record| Some((record.id, from_proto::endpoint_record(record.clone()).ok()?))).collect()
 }

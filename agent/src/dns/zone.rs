@@ -126,7 +126,7 @@ fn keys(id: u64, record: &Record) -> Vec<(Kind, String)> {
             });
             in_domain.filter(|_| !task.framework.is_empty()).chain(aliases).chain(stable).collect()
         }
-        Record::Network(_) | Record::Tunnel(_) => Vec::new(),
+        Record::Network(_) | Record::Tunnel(_) | Record::Encryption(_) => Vec::new(),
     }
 }
 

@@ -1,6 +1,8 @@
 //! Named networks on the node: installs the overlay from the endpoint table, and makes launches wait for their network.
 
 pub(crate) mod cni;
+mod encryption;
+pub(crate) mod keys;
 mod paths;
 mod plan;
 pub(crate) mod stable;
@@ -14,6 +16,7 @@ use proffer_containerizer::overlay::{Findings, Plan, Reach, probe};
 use proffer_containerizer::{NamedAddress, Options, Protocol, chain};
 use proffer_types::agent::{Underlay, one_line};
 use proffer_types::network::UNDERLAY_MTU;
+use proffer_types::network::encryption::Report;
 use proffer_types::record::{Assignment, LaunchOrder, Link, TaskSpec};
 use proffer_types::{AgentId, Reason};
 use proffer_wire::agent::v1 as pb;
@@ -22,6 +25,8 @@ use tokio::sync::{mpsc, watch};
 use crate::discovery::Discovery;
 use crate::make::News;
 use cni::Cni;
+use encryption::Standing;
+use keys::Keys;
 
 /// How often routes and neighbours are repaired, whose changes the kernel is not asked to report, and a failure is retried.
 const REPAIR_PERIOD: Duration = Duration::from_secs(5);
@@ -80,11 +85,12 @@ impl Networks {
         options: Options,
         discovery: Discovery,
         cni: Cni,
+        keys: Keys,
         news: mpsc::UnboundedSender<News>,
     ) -> Self {
         let networks = Self { cni: Some(Arc::new(cni)), ..Self::default() };
         tokio::spawn(paths::watch(networks.installed.subscribe(), discovery.clone()));
-        tokio::spawn(networks.clone().follow(Arc::new(options), discovery, news));
+        tokio::spawn(networks.clone().follow(Arc::new(options), discovery, keys, news));
         networks
     }
 
@@ -93,15 +99,33 @@ impl Networks {
         self.agent.send_if_modified(|known| std::mem::replace(known, agent) != agent);
     }
 
-    async fn follow(self, options: Arc<Options>, discovery: Discovery, news: mpsc::UnboundedSender<News>) {
+    async fn follow(
+        self,
+        options: Arc<Options>,
+        discovery: Discovery,
+        mut keys: Keys,
+        news: mpsc::UnboundedSender<News>,
+    ) {
         let Some(mut records) = discovery.overlay() else { return };
+        let standing = watch::Sender::new(Standing::default());
+        let first = Report { keys: keys.public(), ..Report::default() };
+        tokio::spawn(encryption::report(standing.subscribe(), first, news.clone()));
+        let publish =
+            |new: Standing| _ = standing.send_if_modified(|old| std::mem::replace(old, new) != *old);
         let (mut agent, mut reported, mut is_clear) = (self.agent.subscribe(), Underlay::default(), false);
         let (mut repair_at, mut awaits_port) = (tokio::time::Instant::now(), false);
         let task_uids = options.task_uids();
         loop {
             let (id, address) =
                 (*agent.borrow_and_update(), discovery.names().and_then(|names| names.address));
-            let mut plan = plan::of(&records.borrow_and_update(), id, address, &discovery.lost());
+            let (mut plan, asked) = {
+                let records = records.borrow_and_update();
+                let mut plan = plan::of(&records, id, address, &discovery.lost());
+                keys.update(&encryption::state(&records));
+                plan.encryption = encryption::plan(&records, &keys, plan.port);
+                let asked = Standing::new(&records, &keys, &plan);
+                (plan, asked)
+            };
             plan.loopback.task_uids.clone_from(&task_uids);
             let is_empty = plan.networks.is_empty();
             // A node that has never had a network stays untouched.
@@ -109,8 +133,11 @@ impl Networks {
             // Most changes of tasks concern other nodes' networks.
             let is_due = repair_at <= tokio::time::Instant::now()
                 || self.installed.borrow().plan != plan
+                || !standing.borrow().asks_as(&asked)
                 || awaits_port;
-            if id.is_some() && !is_idle && is_due {
+            if is_idle {
+                publish(asked);
+            } else if id.is_some() && is_due {
                 repair_at = tokio::time::Instant::now() + REPAIR_PERIOD;
                 let options = options.clone();
                 let applying = tokio::task::spawn_blocking(move || {
@@ -128,6 +155,7 @@ impl Networks {
                     reported.clone_from(&underlay);
                     let _ = news.send(News::Networks(underlay));
                 }
+                publish(asked.after(&plan, &applied));
                 let mut busy_ports = applied.as_ref().map(|it| it.busy_ports.clone()).unwrap_or_default();
                 awaits_port = !busy_ports.is_empty();
                 if awaits_port {

@@ -69,7 +69,7 @@ pub(super) fn of(
                     false => drop(plan.peers.insert(it.agent.0, peer)),
                 }
             }
-            Record::Task(_) | Record::Agent { .. } => {}
+            Record::Task(_) | Record::Agent { .. } | Record::Encryption(_) => {}
         }
     }
     plan.stable = stable(records, &plan, lost);

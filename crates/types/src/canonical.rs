@@ -548,6 +548,9 @@ impl Canonical for Agent {
         if self.contact != crate::agent::Contact::Normal {
             (3u8, self.contact.number()).encode(out);
         }
+        if info.conditions.encryption != crate::network::encryption::Report::default() {
+            (4u8, &info.conditions.encryption).encode(out);
+        }
     }
 }
 

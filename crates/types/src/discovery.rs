@@ -330,6 +330,8 @@ pub enum Record {
     Network(NetworkRecord),
     /// An agent that takes part in the overlay.
     Tunnel(TunnelRecord),
+    /// How the overlay is encrypted. Absent if it is not.
+    Encryption(crate::network::encryption::Encryption),
 }
 
 /// A running task with names or VIPs.

@@ -57,6 +57,8 @@ pub const REVOCABLE: &str = "revocable";
 pub const MESOS_EXECUTOR: &str = "mesos_executor";
 /// Named networks.
 pub const NAMED_NETWORKS: &str = "named_networks";
+/// It follows the steps of the overlay's [encryption](crate::network::encryption). No spec implies it.
+pub const NETWORK_ENCRYPTION: &str = "network_encryption";
 /// Shared devices, capabilities and privileged tasks.
 pub const HOST_ACCESS: &str = "host_access";
 /// Back-pressure on executors whose statuses the masters do not confirm.

@@ -98,6 +98,7 @@ impl Command {
             | Self::Claim { .. }
             | Self::SetRoles { .. }
             | Self::ReportVolumes { .. } => V0_3,
+            Self::ChangeNetwork { order: crate::network::NetworkOrder::RotateKeys, .. } => V0_6,
             Self::ChangeNetwork { .. } => V0_4,
             Self::SetSetting { order, .. } if order.name >= Name::Defaults => V0_6,
             Self::NoteContact { .. } | Self::ResumeAgents(_) | Self::SetSetting { .. } => V0_5,

@@ -50,6 +50,8 @@ named_enum!(
         AcmeDomains = 33 "acme-domains",
         /// The host name for which the masters serve such a certificate.
         AcmeDashboard = 34 "acme-dashboard",
+        /// Whether the traffic of named networks is encrypted between nodes.
+        NetworkEncryption = 40 "network-encryption",
     }
 );
 
@@ -122,9 +124,9 @@ impl Name {
             (Self::EdgeTrustedProxies | Self::EdgeProxyProtocol, value) => {
                 parse_networks(value).map(|all| format_networks(&all))
             }
-            (Self::EdgeAccessLog, "true" | "on") => Ok("true".into()),
-            (Self::EdgeAccessLog, "false" | "off") => Ok("false".into()),
-            (Self::EdgeAccessLog, _) => Err("must be true or false".into()),
+            (Self::EdgeAccessLog | Self::NetworkEncryption, "true" | "on") => Ok("true".into()),
+            (Self::EdgeAccessLog | Self::NetworkEncryption, "false" | "off") => Ok("false".into()),
+            (Self::EdgeAccessLog | Self::NetworkEncryption, _) => Err("must be true or false".into()),
         }
     }
 }

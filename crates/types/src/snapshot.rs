@@ -90,6 +90,8 @@ pub struct Meta {
     pub recovered_at: Option<ClusterTime>,
     /// The cluster-wide settings that have a value.
     pub settings: std::collections::BTreeMap<crate::settings::Name, crate::settings::Setting>,
+    /// Of named networks.
+    pub encryption: crate::network::encryption::Encryption,
 }
 
 /// What there is once of the rules for who may come in.
@@ -269,8 +271,8 @@ in_order! {
 
 impl Canonical for Meta {
     fn encode(&self, out: &mut dyn Sink) {
-        let Self { level, cluster, masters, time, applied, last_id, last_finished, recovered_at, settings } =
-            self;
+        let Self { level, cluster, masters, time, applied, last_id, last_finished, .. } = self;
+        let Self { recovered_at, settings, encryption, .. } = self;
         let addresses: Vec<(MasterId, String)> = masters.iter().map(|m| (m.id, m.address.clone())).collect();
         (level, cluster).encode(out);
         (addresses, time).encode(out);
@@ -287,6 +289,9 @@ impl Canonical for Meta {
         }
         for (name, setting) in settings {
             (5u8, (name.number(), setting)).encode(out);
+        }
+        if encryption.step != 0 {
+            (6u8, encryption).encode(out);
         }
     }
 }

@@ -4,35 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use proffer_registry::Registry;
+use proffer_types::AgentId;
 use proffer_types::discovery::Record;
-use proffer_types::network::{Ipv4Net, NetworkRecord, Peer, TUNNEL_RANGE, TunnelRecord, underlay_mtu};
-use proffer_types::{Agent, AgentId, Role, features};
+use proffer_types::network::encryption::State;
+use proffer_types::network::{NetworkRecord, TUNNEL_RANGE, TunnelRecord, underlay_mtu};
 
-/// The most agents that take part without a block. Each costs every other agent a route.
-const GUESTS_MAX: usize = 1_000;
-
-/// The agents that take part, with their blocks. One without a block does so for its edge proxy, or if a rule lets the nodes into a network.
-fn participants(registry: &Registry) -> BTreeMap<AgentId, Vec<Ipv4Net>> {
-    let overlays = || registry.networks().filter_map(|network| network.overlay());
-    let mut agents: BTreeMap<AgentId, Vec<Ipv4Net>> = BTreeMap::new();
-    for overlay in overlays() {
-        for (first, lease) in &overlay.leases {
-            agents.entry(lease.agent).or_default().push(overlay.block_at(*first));
-        }
-    }
-    let admits_nodes = overlays().flat_map(|overlay| &overlay.allow).any(|rule| rule.from == Peer::Nodes);
-    if admits_nodes || !agents.is_empty() {
-        let has_edge = |agent: &Agent| {
-            agent.info.resources.entries().iter().any(|it| it.attribution.role().is_some_and(Role::is_edge))
-        };
-        let guests = registry.agents().filter(|agent| admits_nodes || has_edge(agent));
-        for agent in guests.filter(|it| it.info.features.contains(features::NAMED_NETWORKS)).take(GUESTS_MAX)
-        {
-            agents.entry(agent.id).or_default();
-        }
-    }
-    agents
-}
+/// The key of the record of encryption. It would be that of the tunnel of agent 0, which does not exist.
+const ENCRYPTION_KEY: u64 = u64::MAX;
 
 /// The records with their keys.
 pub(super) fn records(registry: &Registry) -> BTreeMap<u64, Record> {
@@ -51,16 +29,16 @@ pub(super) fn records(registry: &Registry) -> BTreeMap<u64, Record> {
         ))
     });
     let mut taken = BTreeSet::new();
-    let tunnels = participants(registry).into_iter().filter_map(|(agent, blocks)| {
-        let Agent { info, .. } = registry.agent(agent)?;
+    let tunnels = registry.overlay_participants().into_iter().filter_map(|(agent, blocks)| {
+        let record = registry.agent(agent)?;
+        let (info, keys) = (&record.info, record.info.conditions.encryption.keys.clone());
         let Some(IpAddr::V4(address)) = info.address else { return None };
         let inner = inner_address(agent, &mut taken);
-        Some((
-            !agent.0,
-            Record::Tunnel(TunnelRecord { agent, address, inner, mtu: underlay_mtu(info), blocks }),
-        ))
+        let (mtu, is_silent) = (underlay_mtu(info), !keys.is_empty() && record.is_silent());
+        Some((!agent.0, Record::Tunnel(TunnelRecord { agent, address, inner, mtu, blocks, keys, is_silent })))
     });
-    networks.chain(tunnels).collect()
+    let encryption = Some(*registry.encryption()).filter(|it| it.state() != State::Off);
+    networks.chain(tunnels).chain(encryption.map(|it| (ENCRYPTION_KEY, Record::Encryption(it)))).collect()
 }
 
 /// An agent's address inside the tunnel. It follows from the id, so every leader chooses the same. The first two of the range are

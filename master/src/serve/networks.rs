@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use proffer_types::event::{DataAction, Refused};
-use proffer_types::network::Peer;
+use proffer_types::network::{Peer, encryption};
 use proffer_types::{Agent, Sight};
 use proffer_wire::admin::v1 as pb;
 use proffer_wire::agent::v1::data_chunk::Answer;
@@ -79,6 +79,16 @@ pub(super) async fn check(
             (id, probe(&relay, sight, id, agent_ids).await)
         });
     }
+    // Traffic does not use the next generation yet, so the agents' own probes report on it.
+    for it in seen.encryption_obstacles().iter().filter(|it| agents.contains_key(&it.agent.id.0)) {
+        response.problems.push(problem(
+            it.agent,
+            it.peer,
+            "encryption",
+            format!("{}: {}", it.cause, it.remedy),
+        ));
+    }
+    let port = encryption::port(overlay.port, seen.encryption().sending());
     let probed = BTreeMap::from_iter(probes.join_all().await);
     // An agent that is stopped, or cannot take part, has its own entry. Packets to it say nothing about the path.
     let mut tested = agents.clone();
@@ -92,7 +102,7 @@ pub(super) async fn check(
             Ok(results) => {
                 response.mtu = results.mtu;
                 let room = PROBLEMS_MAX.saturating_sub(response.problems.len());
-                response.problems.extend(explain(from, &results, &tested, overlay.port).take(room));
+                response.problems.extend(explain(from, &results, &tested, port).take(room));
             }
         }
     }

@@ -128,6 +128,36 @@ impl Net {
         Ok(())
     }
 
+    /// Runs `action`, and returns the number of lines with `marker` that crossed the bridge meanwhile.
+    ///
+    /// # Panics
+    /// If `tcpdump` does not start.
+    pub fn count_on_the_wire(&self, marker: &str, action: impl FnOnce()) -> usize {
+        use std::io::BufRead;
+
+        struct Running(std::process::Child);
+        impl Drop for Running {
+            fn drop(&mut self) {
+                let _ = self.0.kill();
+                let _ = self.0.wait();
+            }
+        }
+
+        let mut command = Command::new("tcpdump");
+        command.args(["-i", &self.bridge(), "-Z", "root", "--immediate-mode", "-U", "-w", "-"]);
+        let mut dump =
+            Running(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("tcpdump"));
+        let mut errors = std::io::BufReader::new(dump.0.stderr.take().expect("a pipe")).lines();
+        assert!(errors.any(|line| line.expect("text").contains("listening on")), "tcpdump has failed");
+        let mut search = Command::new("grep");
+        search.args(["-caF", marker]).env("LC_ALL", "C").stdin(dump.0.stdout.take().expect("a pipe"));
+        let search = search.stdout(Stdio::piped()).spawn().expect("grep");
+        action();
+        drop(dump);
+        let found = search.wait_with_output().expect("grep").stdout;
+        String::from_utf8_lossy(&found).trim().parse().expect("a number")
+    }
+
     fn bridge(&self) -> String {
         format!("pfb{}", self.mark)
     }

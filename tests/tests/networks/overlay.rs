@@ -119,24 +119,26 @@ async fn networks_are_closed_to_each_other_until_a_rule_opens_them() {
     ran_on();
 }
 
-/// Node 0, and containers on it, send node 1 a VXLAN packet that claims to come from the network of `target`.
-async fn forged_packets_are_dropped(tunnel: &str, nodes: &[Host; 2], containers: [&Host; 2], target: &Host) {
+/// The mark of the tunnel's own packets, which no task can set.
+pub(super) const TUNNEL_MARK: u32 = 0x80_0000;
+
+/// A VXLAN packet for the link that `tunnel` describes, with a datagram for port 99 of `target` from its own network.
+pub(super) fn forged_packet(tunnel: &str, target: &Host, content: u8) -> Vec<u8> {
     const VXLAN: [u8; 8] = [8, 0, 0, 0, 0, 0x1b, 0xa5, 0];
-    const TUNNEL_MARK: u32 = 0x80_0000;
     let mac = tunnel.split("link/ether ").nth(1).expect("a tunnel")[..17].split(':');
     let mac: Vec<u8> = mac.map(|byte| u8::from_str_radix(byte, 16).expect("hexadecimal")).collect();
     let IpAddr::V4(to) = target.address else { unreachable!() };
-    let packet = |content: u8| {
-        let mut header = [
-            &[0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0, 0][..],
-            &(to.to_bits() + 1).to_be_bytes(),
-            &to.octets(),
-        ]
-        .concat();
-        let sum: u32 = header.chunks(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1])).sum();
-        header[10..12].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
-        [&VXLAN[..], &mac, &[2, 0, 0, 0, 0, 1, 8, 0], &header, &[0, 9, 0, 99, 0, 9, 0, 0, content]].concat()
-    };
+    let mut header =
+        [&[0x45, 0, 0, 29, 0, 0, 0, 0, 64, 17, 0, 0][..], &(to.to_bits() + 1).to_be_bytes(), &to.octets()]
+            .concat();
+    let sum: u32 = header.chunks(2).map(|word| u32::from(word[0]) << 8 | u32::from(word[1])).sum();
+    header[10..12].copy_from_slice(&(!((sum % 0xffff) as u16)).to_be_bytes());
+    [&VXLAN[..], &mac, &[2, 0, 0, 0, 0, 1, 8, 0], &header, &[0, 9, 0, 99, 0, 9, 0, 0, content]].concat()
+}
+
+/// Node 0, and containers on it, send node 1 a VXLAN packet that claims to come from the network of `target`.
+async fn forged_packets_are_dropped(tunnel: &str, nodes: &[Host; 2], containers: [&Host; 2], target: &Host) {
+    let packet = |content| forged_packet(tunnel, target, content);
     let receiver = target.within(|| UdpSocket::bind("0.0.0.0:99").expect("a free port"));
     receiver.set_read_timeout(Some(LIMIT)).expect("a socket");
     let open = |host: &Host| host.within(|| UdpSocket::bind("0.0.0.0:0").expect("a socket"));
@@ -145,7 +147,7 @@ async fn forged_packets_are_dropped(tunnel: &str, nodes: &[Host; 2], containers:
     for sender in nodes.iter().chain(containers).map(open).chain([test_machine]) {
         let _ = sender.send_to(&packet(0), port);
     }
-    // With the tunnel's own mark, which no task can set, the same packet arrives.
+    // With the tunnel's own mark, the same packet arrives.
     let privileged = open(&nodes[0]);
     setsockopt(&privileged, Mark, &TUNNEL_MARK).expect("root may");
     privileged.send_to(&packet(1), port).expect("it is let out");

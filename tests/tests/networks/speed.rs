@@ -89,3 +89,31 @@ async fn throughput_and_launches() {
         report(name, "ms", pairs);
     }
 }
+
+#[tokio::test]
+#[ignore = "a measurement"]
+async fn encrypted_throughput() {
+    let Some(cluster) = prepare("encrypted_throughput", 4) else { return };
+    let cluster = cluster.started().await;
+    let tasks = super::encryption::tasks(&cluster).await;
+    good(cli(&cluster, "cluster set network-encryption true").await);
+    tasks[0].connect(tasks[1].serve(80)).await;
+    let nodes = [2, 3].map(|agent| Host::node(&cluster, agent));
+    let (dir, name) = (cluster.dir().display(), |agent| format!("hand{}-{agent}", std::process::id()));
+    on_node(&cluster, 2, &format!("wg genkey >{dir}/key2; wg genkey >{dir}/key3"));
+    for (agent, other, address) in [(2, 3, nodes[1].address), (3, 2, nodes[0].address)] {
+        let name = name(agent);
+        let script = format!(
+            "ip link add {name} type wireguard || wireguard-go {name} >/dev/null 2>&1
+             wg set {name} private-key {dir}/key{agent} listen-port 51820 \\
+                peer $(wg pubkey <{dir}/key{other}) endpoint {address}:51820 allowed-ips 10.99.0.{other}
+             ip address add 10.99.0.{agent}/24 dev {name}; ip link set {name} mtu 1440 up"
+        );
+        on_node(&cluster, agent, &script);
+    }
+    nodes[0].connect(SocketAddr::new([10, 99, 0, 3].into(), nodes[1].serve(80).port())).await;
+    let by_hand = || throughput(&nodes[0], &nodes[1], [10, 99, 0, 3].into());
+    let round = |_| (throughput(&tasks[0], &tasks[1], tasks[1].address), by_hand());
+    report("encrypted_tcp", "Gbit/s", (0..ROUNDS * 2).map(round).collect());
+    (2..4).for_each(|agent| drop(on_node(&cluster, agent, &format!("ip link delete {}", name(agent)))));
+}

@@ -27,6 +27,11 @@ pub(crate) enum NetworkVerb {
     Deny(RuleArgs),
     /// Send small and full-size packets between all agents of a network. Exits with 1 if any are lost.
     Check(Named),
+    /// Replace the keys that encrypt named networks, without interrupting traffic. This also happens every 30 days.
+    #[command(
+        after_help = "Examples:\n  proffer cluster set network-encryption true\n  proffer network rotate-keys"
+    )]
+    RotateKeys,
     /// Remove a network that has no tasks.
     #[command(alias = "rm")]
     Remove {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use proffer_client::orders::SetSettingRequest;
 use proffer_client::scaling::{self, ScaleClusterRequest};
 use proffer_records::{ClusterSetting, Scaling};
+use proffer_types::network::encryption::State;
 use proffer_types::settings::{DEFAULT, Name};
 use proffer_types::states::ScalingState;
 
@@ -40,8 +41,14 @@ pub(crate) async fn cluster(cluster: &Cluster, verb: ClusterVerb, out: &Out) -> 
         }
         ClusterVerb::Set { name, value } => {
             let mut request = SetSettingRequest::default();
-            (request.name, request.value) = (name.clone(), with_file_read(&name, value)?);
+            (request.name, request.value) = (name.clone(), with_file_read(&name, value.clone())?);
             cluster.admin.order(request).await?;
+            if name == Name::NetworkEncryption.name() {
+                let is_on = Name::NetworkEncryption.normalize(&value).is_ok_and(|it| it == "true");
+                let wanted = if is_on { State::On } else { State::Off };
+                let setting = super::encryption::follow(cluster, wanted, out).await?;
+                return out.said(&setting, &crate::render::setting::traffic(wanted.name()));
+            }
             let stored = cluster.admin.settings().await?.into_iter().find(|setting| setting.name == name);
             let setting = ClusterSetting::from(stored.unwrap_or_default());
             setting.warning.iter().for_each(|warning| tell!("warning: {}", clean(warning)));

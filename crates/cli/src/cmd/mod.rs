@@ -12,6 +12,7 @@ pub(crate) mod complete;
 pub(crate) mod context;
 pub(crate) mod dev;
 pub(crate) mod doctor;
+mod encryption;
 pub(crate) mod events;
 pub(crate) mod executor;
 pub(crate) mod framework;
@@ -98,7 +99,9 @@ pub(crate) fn version(out: &Out) -> Result<(), Failure> {
 pub(crate) async fn status(cluster: &Cluster, out: &Out) -> Result<(), Failure> {
     let (view, summary) = cluster.admin.status().await?;
     let warnings = Box::pin(problems::warnings(cluster)).await;
-    out.status(&Status { warnings, ..Status::new(view.cluster, summary) })
+    let network_encryption =
+        Box::pin(encryption::setting(cluster)).await.ok().flatten().and_then(|it| it.state);
+    out.status(&Status { warnings, network_encryption, ..Status::new(view.cluster, summary) })
 }
 
 /// `proffer offer list`

@@ -1,8 +1,10 @@
 //! `proffer network`
 
 use proffer_client::networks::{NewNetwork, admits};
+use proffer_client::orders::RotateNetworkKeysRequest;
 use proffer_records::{NamedNetwork, NetworkCheck, NetworkDetails};
 use proffer_types::Role;
+use proffer_types::network::encryption::State;
 
 use super::Cluster;
 use crate::args::network::{CreateArgs, Driver, NetworkVerb, RuleArgs};
@@ -35,6 +37,11 @@ pub(crate) async fn network(cluster: &Cluster, verb: NetworkVerb, out: &Out) -> 
             return out
                 .said(&serde_json::json!({ "removed": it.network, "used_by": users }), &text)
                 .map(|()| 0);
+        }
+        NetworkVerb::RotateKeys => {
+            admin.order(RotateNetworkKeysRequest::default()).await?;
+            let setting = super::encryption::follow(cluster, State::On, out).await?;
+            return out.said(&setting, "replaced the keys of all agents").map(|()| 0);
         }
         NetworkVerb::Show(it) => it.network,
         NetworkVerb::Create(mut args) => {

@@ -33,6 +33,9 @@ pub(crate) fn status(status: &Status, width: Option<usize>) -> String {
     line("agents", format!("{reachable} reachable, {unreachable} unreachable"));
     line("frameworks", counts(&status.frameworks));
     line("tasks", counts(&status.tasks));
+    if let Some(state) = &status.network_encryption {
+        line("traffic", wrapped(words(&super::setting::traffic(state)), "", width));
+    }
     status
         .warnings
         .iter()

@@ -1,16 +1,38 @@
 //! Cluster-wide settings.
 
 use proffer_records::ClusterSetting;
+use proffer_types::network::encryption::State;
 
 use super::network::cell;
 use super::{Cell, Record};
 
 /// The value on one line.
 pub(crate) fn value(setting: &ClusterSetting) -> String {
+    if let Some(state) =
+        setting.state.as_ref().filter(|it| ![State::On, State::Off].map(State::name).contains(&it.as_str()))
+    {
+        return super::text::clean(&format!("{} ({})", setting.value, state.replace('_', " ")));
+    }
     match setting.value.matches("-----BEGIN CERTIFICATE-----").count() {
         0 => super::text::clean(&setting.value),
         1 => "1 certificate".into(),
         count => format!("{count} certificates"),
+    }
+}
+
+/// Which traffic between tasks is encrypted in this state of `network-encryption`.
+pub(crate) fn traffic(state: &str) -> String {
+    const REST: &str = "Not encrypted: host and bridge tasks, ports published on nodes (hostPort), CNI networks, and connections that leave \
+                        named networks";
+    match State::from_name(state) {
+        Some(State::On) => format!("named networks are encrypted between nodes. {REST}"),
+        Some(State::Rotating) => {
+            format!("named networks are encrypted between nodes, and get new keys. {REST}")
+        }
+        Some(State::SwitchingOn) => {
+            "not encrypted between tasks yet: network-encryption waits for agents".into()
+        }
+        _ => "not encrypted between tasks".into(),
     }
 }
 

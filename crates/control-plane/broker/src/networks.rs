@@ -5,7 +5,7 @@ use proffer_types::call::ReplyId;
 use proffer_types::command::{AdminId, Command, Refusal};
 use proffer_types::event::Refused;
 use proffer_types::network::{NamedNetwork, NetworkOrder, Peer};
-use proffer_types::{Role, Sight};
+use proffer_types::{Action, Object, Role, Sight};
 
 use crate::Broker;
 
@@ -74,6 +74,10 @@ impl Broker {
                     settings: self.network_settings(registry),
                     by_team: for_cluster.is_err(),
                 }
+            }
+            NetworkOrder::RotateKeys => {
+                sight.check(Action::ChangeMasters, Object::Cluster)?;
+                NetworkOrder::RotateKeys
             }
             NetworkOrder::Remove(network) => NetworkOrder::Remove(changed(&network)?),
             NetworkOrder::Allow { network, from, ports } => {

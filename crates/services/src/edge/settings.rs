@@ -149,7 +149,11 @@ impl Reader {
                 Name::AcmeDashboard => acme.dashboard = value.map(str::to_owned),
                 Name::AcmeCa => acme.ca = value.unwrap_or_default().into(),
                 Name::AcmeDomains => *domains = value.map(|it| Domains::parse(it).unwrap_or_default()),
-                Name::NetworkPool | Name::Defaults | Name::MetadataRoles | Name::MetadataAddresses => {}
+                Name::NetworkPool
+                | Name::NetworkEncryption
+                | Name::Defaults
+                | Name::MetadataRoles
+                | Name::MetadataAddresses => {}
             }
         }
         secrets.extend(self.inputs.options.default_certificate.clone());

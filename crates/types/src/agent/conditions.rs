@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::firewall::Chain;
 use crate::limits::NAME_BYTES_MAX;
-use crate::network::Ipv4Net;
+use crate::network::{Ipv4Net, encryption};
 
 /// The most problems with devices that an agent reports.
 pub const DEVICE_PROBLEMS_MAX: usize = 9;
@@ -27,6 +27,8 @@ pub struct Conditions {
     /// The chains that drop container traffic.
     pub firewall_drops: Vec<Chain>,
     pub underlay: Underlay,
+    /// Its part in the encryption of named networks.
+    pub encryption: encryption::Report,
 }
 
 impl Conditions {

@@ -8,6 +8,7 @@ use crate::agent::firewall::Chain;
 use crate::agent::{Conditions, DEVICE_PROBLEMS_MAX, Underlay, one_line};
 use crate::host_access::Consent;
 use crate::limits::NAME_BYTES_MAX;
+use crate::network::encryption::Report;
 use crate::{AgentInfo, AttributeValue, Role, level};
 
 const CANNOT_START: &str = "cannot_start_tasks";
@@ -63,8 +64,9 @@ pub fn is_reserved(name: &str) -> bool {
 
 /// Whether the log has fields for all of an agent's conditions at this cluster version.
 pub fn fits_fields(info: &AgentInfo, level: u32) -> bool {
-    let Conditions { missing_features, low_disk, .. } = &*info.conditions;
-    level >= if missing_features.is_empty() && low_disk.is_none() { level::V0_5 } else { level::V0_6 }
+    let Conditions { missing_features, low_disk, encryption, .. } = &*info.conditions;
+    let is_old = missing_features.is_empty() && low_disk.is_none() && *encryption == Report::default();
+    level >= if is_old { level::V0_5 } else { level::V0_6 }
 }
 
 /// Why an agent with these published attributes lacks a feature, if it reports that.
@@ -151,6 +153,7 @@ pub fn conditions(attributes: &Attributes) -> Conditions {
             overlaps: list(OVERLAPS, " ").filter_map(|word| word.parse().ok()).collect(),
             failure: text(FAILURE).cloned(),
         },
+        encryption: Report::default(),
     }
 }
 

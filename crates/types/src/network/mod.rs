@@ -1,5 +1,6 @@
 //! Named networks: their definitions, their policy, and the operators' orders that change them.
 
+pub mod encryption;
 mod membership;
 mod rule;
 
@@ -276,6 +277,8 @@ pub enum NetworkOrder<N = u64> {
         from: Peer<N>,
         ports: Vec<PortRange>,
     },
+    /// Replaces the keys of all agents.
+    RotateKeys,
 }
 
 /// What agents know of a network on the overlay.
@@ -300,6 +303,9 @@ pub struct TunnelRecord {
     pub mtu: u32,
     /// Of all networks.
     pub blocks: Vec<Ipv4Net>,
+    pub keys: encryption::PublicKeys,
+    /// It has keys, and the masters have no contact with it. Probes to it then say nothing about the path.
+    pub is_silent: bool,
 }
 
 impl Canonical for NamedNetwork {

@@ -2,6 +2,7 @@
 //! dashboard all read through this crate. No I/O.
 
 mod edge;
+pub mod encryption;
 pub mod endpoints;
 pub mod events;
 pub mod explain;

@@ -177,6 +177,17 @@ fn of_agent(view: &View, agent: &Agent, now_ms: u64) -> Vec<Problem> {
                 .because(&format!("There, {}", chain.problem()), &format!("On {host}, {}", chain.remedy())),
         );
     }
+    if let [first, others @ ..] = &view.registry.encryption_outages(agent)[..] {
+        let mut cause = first.cause.clone();
+        let peers = Vec::from_iter(others.iter().filter_map(|it| Some(it.peer?.info.hostname.as_str())));
+        if !peers.is_empty() {
+            cause += &format!(". Its paths to {} fail too", peers.join(", "));
+        }
+        cause += ". Named networks never fall back to cleartext";
+        let problem =
+            problem(kind::AGENT_ENCRYPTION, Severity::Critical, "cannot send encrypted traffic to all nodes");
+        found.push(problem.because(&cause, &format!("To repair it, {}", first.remedy)));
+    }
     found
 }
 

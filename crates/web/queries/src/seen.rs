@@ -65,9 +65,13 @@ impl Seen {
     pub fn settings(&self) -> Vec<ClusterSetting> {
         let row = |name: &Name| {
             let Setting { set, imported } = self.registry.setting(*name);
-            let warning =
-                if *name == Name::MetadataRoles { self.metadata_warning() } else { self.edge_warning(*name) };
-            proffer_wire::message!(ClusterSetting { name: name.to_string(), set, imported, warning })
+            let warning = match name {
+                Name::MetadataRoles => self.metadata_warning(),
+                Name::NetworkEncryption => self.encryption_warning(),
+                _ => self.edge_warning(*name),
+            };
+            let state = (*name == Name::NetworkEncryption).then(|| self.encryption().state().to_string());
+            proffer_wire::message!(ClusterSetting { name: name.to_string(), set, imported, warning, state })
         };
         Name::ALL.iter().map(row).collect()
     }

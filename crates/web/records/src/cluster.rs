@@ -53,6 +53,10 @@ pub struct Status {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schema(ignore)]
     pub warnings: Vec<String>,
+    /// The state of the setting `network-encryption`. Only the CLI adds it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(ignore)]
+    pub network_encryption: Option<String>,
     /// The summary that it was made of.
     #[serde(skip)]
     #[schema(ignore)]
@@ -105,6 +109,7 @@ impl Status {
             tasks: summary.tasks.clone(),
             frameworks: summary.frameworks.clone(),
             warnings: Vec::new(),
+            network_encryption: None,
             summary,
         }
     }

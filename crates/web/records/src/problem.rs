@@ -18,6 +18,7 @@ pub mod kind {
     pub const AGENT_DISK_SPACE: &str = "agent_disk_space";
     pub const AGENT_DEVICES: &str = "agent_devices";
     pub const AGENT_FIREWALL: &str = "agent_firewall";
+    pub const AGENT_ENCRYPTION: &str = "agent_encryption";
     pub const AGENT_DRAINING: &str = "agent_draining";
     pub const VOLUME_UNAVAILABLE: &str = "volume_unavailable";
     pub const VOLUME_SPACE: &str = "volume_space";

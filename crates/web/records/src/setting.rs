@@ -16,6 +16,9 @@ pub struct ClusterSetting {
     pub source: String,
     /// Present if a configuration file has another value, or the setting needs attention.
     pub warning: Option<String>,
+    /// For `network-encryption`, what is in effect: `off`, `switching_on`, `on`, `rotating` or `switching_off`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub state: Option<String>,
 }
 
 impl From<pb::ClusterSetting> for ClusterSetting {
@@ -34,6 +37,12 @@ impl From<pb::ClusterSetting> for ClusterSetting {
         let warning = (ignored.filter(|ignored| *ignored != value)).map(|ignored| {
             format!("{ignored} in a master machine's configuration is ignored: remove it there")
         });
-        Self { name: given.name, value, source: source.into(), warning: given.warning.or(warning) }
+        Self {
+            name: given.name,
+            value,
+            source: source.into(),
+            warning: given.warning.or(warning),
+            state: given.state,
+        }
     }
 }

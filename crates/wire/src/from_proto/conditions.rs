@@ -76,5 +76,10 @@ pub(super) fn conditions(
         missing_features: missing.into_iter().collect(),
         firewall_drops: given.firewall_drops.iter().map(chain).collect(),
         underlay: Underlay { mtu: given.network_mtu, overlaps, failure },
+        encryption: super::encryption::report(
+            given.encryption.unwrap_or_default(),
+            &at.field("encryption"),
+            problems,
+        )?,
     }))
 }

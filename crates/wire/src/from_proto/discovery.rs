@@ -95,6 +95,9 @@ pub fn endpoint_record(given: agent::EndpointRecord) -> Result<Record, Malformed
         if let Some(tunnel) = given.tunnel {
             return super::networks::tunnel_record(given.id, tunnel, problems).map(Record::Tunnel);
         }
+        if let Some(state) = given.encryption {
+            return super::encryption::state(state, problems).map(Record::Encryption);
+        }
         let Ok(address) = given.address.parse() else {
             return problems.invalid(at.field("address"), "must be an IP address");
         };

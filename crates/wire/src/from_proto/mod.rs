@@ -11,6 +11,7 @@ mod conditions;
 pub(crate) mod container;
 pub(crate) mod demand;
 pub(crate) mod discovery;
+mod encryption;
 pub(crate) mod events;
 mod executors;
 pub(crate) mod frameworks;
@@ -53,7 +54,7 @@ pub use executors::{executor_events, executor_message, executor_subscribe, execu
 pub use interactive::{
     event_row, exec_start, file_name, sandbox_path, task_path, usage_interval, window_size,
 };
-pub use networks::{allow_network, create_network, deny_network, remove_network};
+pub use networks::{allow_network, create_network, deny_network, remove_network, rotate_network_keys};
 pub use roles::{named_role, set_roles, task_need, what_if};
 #[doc(hidden)]
 pub use runnable::image as image_mistake;

@@ -93,6 +93,11 @@ pub fn create_network(mut request: pb::CreateNetworkRequest) -> Result<Call, Mal
     })
 }
 
+/// An operator replaces the keys of the overlay.
+pub fn rotate_network_keys(request: pb::RotateNetworkKeysRequest) -> Result<Call, Malformed> {
+    call(request.call, |_| Some(NetworkOrder::RotateKeys))
+}
+
 /// An operator removes a network.
 pub fn remove_network(request: pb::RemoveNetworkRequest) -> Result<Call, Malformed> {
     call(request.call, |problems| reference(request.name, problems).map(NetworkOrder::Remove))
@@ -178,6 +183,7 @@ pub(super) fn logged(order: Option<Order>, problems: &mut Problems) -> Option<Ne
             NetworkOrder::Create { definition: definition(given, problems)?, settings, by_team }
         }
         Order::Remove(network) => NetworkOrder::Remove(network),
+        Order::RotateKeys(_) => NetworkOrder::RotateKeys,
         Order::Allow(given) => {
             let (from, ports) = rules(&there(given.rules, at, problems)?, &at, problems)?;
             NetworkOrder::Allow { network: given.network, from, ports }
@@ -238,5 +244,7 @@ pub(super) fn tunnel_record(
         inner: given.inner.into(),
         mtu: given.mtu,
         blocks,
+        keys: super::encryption::keys(given.keys, &ROOT, problems)?,
+        is_silent: given.silent,
     })
 }

@@ -123,6 +123,7 @@ fn meta(given: pb::Meta, problems: &mut Problems) -> Option<Meta> {
         |(name, pb::Setting { set, imported })| Some((Name::from_number(name)?, Setting { set, imported }));
     Some(Meta {
         settings: there(given.settings.into_iter().map(setting).collect(), ROOT.field("settings"), problems)?,
+        encryption: super::encryption::state(given.encryption.unwrap_or_default(), problems)?,
         level: given.state_version,
         cluster,
         masters: each(given.masters, &ROOT, "masters", problems, master)?,

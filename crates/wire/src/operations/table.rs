@@ -1,7 +1,7 @@
 //! The table. A method without a row does not exist for clients.
 
 use proffer_types::claim::MoveStep;
-use proffer_types::level::{FIRST, V0_3, V0_4, V0_5};
+use proffer_types::level::{FIRST, V0_3, V0_4, V0_5, V0_6};
 use proffer_types::maintenance::NO_DEADLINE;
 
 use super::Kind::{Agent, Boolean, Integer, Labels, Number, Text, Time};
@@ -240,6 +240,11 @@ rpcs! {
             from: Text "`nodes` or `network:NAME`. Required",
             ports: Text "As in the rules [default: all rules with this source]",
         } => |given| { name: given.need("network")?, from: given.need("from")?, ports: given.or_default("ports"), }
+
+        RotateNetworkKeys(RotateNetworkKeysRequest, RotateNetworkKeysResponse) = rotate_network_keys:
+            ChangeMasters, Write, V0_6, "rotate the keys of named networks";
+        "/api/v1/network-keys/rotate" "rotateNetworkKeys" "Start to replace the keys that encrypt named networks" {
+        } => |_given| {}
 
         CreateVolume(CreateVolumeRequest, CreateVolumeResponse) = create_volume:
             ChangeVolumes, Write, V0_3, "create a volume";

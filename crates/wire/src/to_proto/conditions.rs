@@ -31,5 +31,6 @@ pub(super) fn conditions(given: &Conditions) -> pb::AgentConditions {
         network_mtu: given.underlay.mtu,
         network_overlaps: given.underlay.overlaps.iter().map(ToString::to_string).collect(),
         network_failure: given.underlay.failure.clone(),
+        encryption: super::encryption::report(&given.encryption),
     }
 }

@@ -58,9 +58,16 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
                 inner: tunnel.inner.to_bits(),
                 mtu: tunnel.mtu,
                 blocks: tunnel.blocks.iter().map(ToString::to_string).collect(),
+                keys: super::encryption::keys(&tunnel.keys),
+                silent: tunnel.is_silent,
             };
             agent::EndpointRecord { id, tunnel: Some(tunnel), ..agent::EndpointRecord::default() }
         }
+        Record::Encryption(state) => agent::EndpointRecord {
+            id,
+            encryption: Some(super::encryption::state(state)),
+            ..agent::EndpointRecord::default()
+        },
         Record::Task(task) => agent::EndpointRecord {
             id,
             address: task.address.to_string(),
@@ -70,6 +77,7 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
             agent_id: task.agent.0,
             good: task.preference == Preference::Good,
             was_good: task.preference == Preference::Silent,
+            encryption: None,
             discovery: Some(pb::Discovery {
                 names: task.names.clone(),
                 ports: task.ports.iter().map(|(_, port)| named_port(port)).collect(),

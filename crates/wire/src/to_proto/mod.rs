@@ -9,6 +9,7 @@ mod conditions;
 pub(crate) mod container;
 pub(crate) mod demand;
 pub(crate) mod discovery;
+mod encryption;
 mod events;
 mod executors;
 mod frameworks;

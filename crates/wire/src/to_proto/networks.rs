@@ -35,6 +35,7 @@ pub(super) fn order(order: &NetworkOrder) -> Order {
             by_team: *by_team,
         }),
         NetworkOrder::Remove(network) => Order::Remove(*network),
+        NetworkOrder::RotateKeys => Order::RotateKeys(true),
         NetworkOrder::Allow { network, from, ports } => {
             Order::Allow(log::NetworkRules { network: *network, rules: Some(rules(*from, ports)) })
         }

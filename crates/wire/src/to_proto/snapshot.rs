@@ -136,6 +136,7 @@ fn body(segment: &Segment, level: u32) -> Body {
                 .into_iter()
                 .map(|(name, it)| (name.number().into(), pb::Setting { set: it.set, imported: it.imported }))
                 .collect(),
+            encryption: (meta.encryption.step != 0).then(|| super::encryption::state(&meta.encryption)),
             recovered_at_ms: meta.recovered_at.map(|at| at.0),
         }),
         Segment::Agents(agents) => {

@@ -40,6 +40,7 @@ fn typed() -> AgentInfo {
                 Chain::new("nft", "inet", "a b", "c"),
             ],
             underlay: Underlay { mtu: Some(9_000), overlaps, failure: Some("no VXLAN".into()) },
+            ..Conditions::default()
         }),
         ..plain(&[("rack", "a1")], &["checks"])
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::{HOSTS, disks, workload};
+use super::{HOSTS, disks, encryption, workload};
 use crate::operator::Operator;
 use crate::site::{Machine, Site};
 
@@ -32,10 +32,12 @@ pub(super) enum Kind {
     FullDisk,
     /// A `Shutdown` of the machine that has all instances of a service.
     ShutdownOfAllInstances,
+    /// It stays on for the following rounds.
+    Encryption,
 }
 
 impl Kind {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::Deployment,
         Self::Rollback,
         Self::Certificate,
@@ -47,6 +49,7 @@ impl Kind {
         Self::Partition,
         Self::Shutdown,
         Self::FullDisk,
+        Self::Encryption,
     ];
 
     pub(super) fn loses_machine(self) -> bool {
@@ -128,6 +131,7 @@ impl Round {
                 assert!(is_clean, "the database did not get its stop signal\n{}", machine.logs());
                 without_machine(site, operator, machine, true, || sleep(PAUSE));
             }
+            Kind::Encryption => encryption::switch_on(site, operator),
             Kind::FullDisk => disks::fill(operator, machine),
             Kind::Reboot | Kind::PowerCut | Kind::Partition => {
                 return self.lose_machine(site, operator, other);

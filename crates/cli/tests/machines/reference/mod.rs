@@ -3,6 +3,7 @@
 mod alerts;
 mod database;
 mod disks;
+mod encryption;
 pub(crate) mod faults;
 mod growth;
 mod guestbook;

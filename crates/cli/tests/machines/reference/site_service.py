@@ -1,4 +1,4 @@
-"""Both services of the reference site. `/` calls the second service by name, and `/rows/N` stores a row in the database."""
+"""Both services of the reference site. `/` and `/large` call the second service by name, and `/rows/N` stores a row in the database."""
 
 import random
 import signal
@@ -20,18 +20,22 @@ class Handler(BaseHTTPRequestHandler):
     timeout = TIMEOUT_S
 
     def do_GET(self) -> None:
+        body = b"only-for-the-shop\n" * 50_000 if self.path == "/body" else b""
         try:
-            if self.path == "/":
+            if self.path in ("/", "/large"):
                 # Only one address is tried, so that a dead one shows as a failure and not as a delay.
                 address = random.choice(socket.gethostbyname_ex("api")[2])
-                urlopen(f"http://{address}:8080/health", timeout=TIMEOUT_S).close()
+                path = "/body" if self.path == "/large" else "/health"
+                with urlopen(f"http://{address}:8080{path}", timeout=TIMEOUT_S) as response:
+                    body = response.read()
             elif self.path.startswith("/rows/"):
                 store(int(self.path.removeprefix("/rows/")))
             self.send_response_only(200)
         except OSError as error:
             self.send_response_only(500, str(error))
-        self.send_header("Content-Length", "0")
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
+        self.wfile.write(body)
 
 
 class Server(ThreadingHTTPServer):

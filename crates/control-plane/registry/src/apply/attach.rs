@@ -13,6 +13,8 @@ use super::tasks::is_news;
 use crate::state::agent_task_seq;
 use crate::{Change, Registry};
 
+const TOO_OLD: &str = "named networks are encrypted, which needs version 0.6: upgrade the agent";
+
 /// What happens to a task when its agent attaches.
 enum Fate {
     /// The agent has a newer status.
@@ -80,7 +82,11 @@ impl Step<'_> {
             }
         }
         let returned = !record.is_reachable();
-        let (before, after) = (&record.info, &attach.info);
+        let mut info = attach.info.clone();
+        if self.state.is_too_old(&info) {
+            info.conditions.underlay.failure = Some(TOO_OLD.into());
+        }
+        let (before, after) = (&record.info, &info);
         // What offers say of it.
         let info_changed = before.hostname != after.hostname
             || before.address != after.address
@@ -91,7 +97,7 @@ impl Step<'_> {
         let Some(record) = self.state.agents.get_mut(&attach.agent) else {
             return Err(Rejection::UnknownAgent);
         };
-        record.info = attach.info.clone();
+        record.info = info;
         record.boot_id = attach.boot_id;
         record.state = AgentState::Reachable;
         record.contact = proffer_types::agent::Contact::Normal;

@@ -47,8 +47,20 @@ impl Registry {
         if let Some(rejection) = refused {
             return vec![Change::Rejected { rejection }];
         }
-        if let Err(rejection) = step.run() {
-            step.changes.push(Change::Rejected { rejection });
+        match step.run() {
+            Err(rejection) => step.changes.push(Change::Rejected { rejection }),
+            // Ticks catch the rarer causes, such as the removal of an awaited agent.
+            Ok(()) => {
+                if matches!(
+                    entry.command,
+                    Command::Tick
+                        | Command::AttachAgent(_)
+                        | Command::SetSetting { .. }
+                        | Command::ChangeNetwork { .. }
+                ) {
+                    step.advance_encryption();
+                }
+            }
         }
         step.changes
     }

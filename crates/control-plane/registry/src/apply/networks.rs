@@ -17,11 +17,26 @@ impl Step<'_> {
             }
             self.state.networks.insert(record.id, record);
         }
+        if *order == NetworkOrder::RotateKeys {
+            // Keys that are still being introduced are replaced too: the caller may distrust them.
+            self.state.meta.encryption.expires = self.state.meta.time;
+        }
         if let NetworkOrder::Remove(id) = order {
             self.state.networks.remove(id);
             self.change_overlays(|overlay| overlay.allow.retain(|rule| rule.from != Peer::Network(*id)));
         }
         Ok(())
+    }
+
+    /// Takes the steps of the overlay's encryption that are due.
+    pub(super) fn advance_encryption(&mut self) {
+        let state = &mut *self.state;
+        while let Some(next) = state
+            .encryption()
+            .next(state.wants_encryption(), state.meta.time, || state.awaited_agents().next().is_none())
+        {
+            state.meta.encryption = next;
+        }
     }
 
     /// Leases the block of a new task's address to its agent.

@@ -1,6 +1,7 @@
 //! Named networks: queries, and the checks of operators' orders.
 
 mod addresses;
+mod participants;
 
 use proffer_types::Role;
 use proffer_types::network::{
@@ -57,6 +58,10 @@ pub enum NetworkError {
         "the network has no rule for {0}: `proffer network show` lists its rules, which can only be removed as a whole"
     )]
     NoRule(String),
+    #[error(
+        "named networks are not encrypted, so there are no keys: run `proffer cluster set network-encryption true`"
+    )]
+    NotEncrypted,
 }
 
 impl Registry {
@@ -80,7 +85,7 @@ impl Registry {
             .filter(move |task| !task.is_terminal() && task.network().is_some_and(|(own, _)| own == id))
     }
 
-    /// The record that an order creates or changes, or `None` if it removes one. A new record has no id yet.
+    /// The record that an order creates or changes, if any. A new record has no id yet.
     ///
     /// # Errors
     /// The order is not possible.
@@ -88,6 +93,9 @@ impl Registry {
         let (id, from, ports) = match order {
             NetworkOrder::Create { definition, settings, by_team } => {
                 return self.new_network(definition, settings, *by_team).map(Some);
+            }
+            NetworkOrder::RotateKeys => {
+                return if self.wants_encryption() { Ok(None) } else { Err(NetworkError::NotEncrypted) };
             }
             NetworkOrder::Remove(id) => {
                 self.network(*id).ok_or(NetworkError::Unknown)?;

@@ -39,7 +39,7 @@ impl Lab {
         TokenId(id)
     }
 
-    fn admit(&mut self, key: u8, kind: NodeKind, token: Option<TokenId>) -> Vec<Change> {
+    pub(super) fn admit(&mut self, key: u8, kind: NodeKind, token: Option<TokenId>) -> Vec<Change> {
         self.access(AccessOrder::Admit {
             key: KeyId([key; 32]),
             kind,

@@ -7,6 +7,7 @@ mod attach;
 mod calls;
 mod claims;
 mod difference;
+mod encryption;
 mod executors;
 mod frameworks;
 mod groups;

@@ -11,7 +11,7 @@ use proffer_types::{Master, MasterId, features};
 use super::*;
 use crate::NetworkError;
 
-fn create(name: &str, role: &str, subnet: &str, by_team: bool) -> NetworkOrder {
+pub(super) fn create(name: &str, role: &str, subnet: &str, by_team: bool) -> NetworkOrder {
     let roles = vec![Role::new(role).unwrap()];
     let definition =
         Definition { name: name.into(), roles, subnet: subnet.parse().ok(), ..Definition::default() };
@@ -26,21 +26,21 @@ fn member(network: &str) -> TaskSpec {
 }
 
 impl Lab {
-    fn with_networks() -> Self {
+    pub(super) fn with_networks() -> Self {
         let mut lab = Self::default();
         lab.run(Command::Upgrade { call: AdminId::default(), level: proffer_types::level::KNOWN });
         lab
     }
 
     /// Returns the id of the newest network.
-    fn order_network(&mut self, order: NetworkOrder) -> Result<u64, NetworkError> {
+    pub(super) fn order_network(&mut self, order: NetworkOrder) -> Result<u64, NetworkError> {
         let checked = self.registry.check_network_order(&order);
         let changes = self.run(Command::ChangeNetwork { call: AdminId::default(), order });
         assert_eq!(answer(&changes).rejected.is_some(), checked.is_err());
         checked.map(|_| self.registry.networks().last().map_or(0, |network| network.id))
     }
 
-    fn overlay_agent(&mut self, own_routes: &str) -> AgentId {
+    pub(super) fn overlay_agent(&mut self, own_routes: &str) -> AgentId {
         let agent = self.register("cpus:100");
         self.attach_with(agent, |attach| {
             attach.info.address = Some([192, 0, 2, agent.0 as u8].into());

@@ -715,7 +715,7 @@ impl Dice {
                 last_id: self.number(),
                 last_finished: self.number(),
                 recovered_at: None,
-                settings: Default::default(),
+                ..Meta::default()
             }),
             1 => Segment::Agents(self.some(3, Self::agent)),
             2 => Segment::Frameworks(self.some(3, Self::framework)),
