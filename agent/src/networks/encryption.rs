@@ -45,6 +45,7 @@ pub(super) fn plan(records: &BTreeMap<u64, Record>, keys: &Keys, tunnel_port: u1
         meshes: meshes.collect(),
         sending: Some(state.sending()).filter(|it| *it != CLEARTEXT).map(|it| port(tunnel_port, it)),
         refuses_cleartext: !state.accepts(CLEARTEXT),
+        exceptions: tunnels(records).filter(|it| it.needs_mesh).map(|it| it.agent.0).collect(),
     }
 }
 
@@ -57,6 +58,8 @@ pub(super) struct Standing {
     ready: BTreeSet<u64>,
     /// It is on a network with other machines.
     needs_wireguard: bool,
+    /// It sends to some peers through the old mesh, so it has completed only the previous step.
+    has_exceptions: bool,
     outcome: Outcome,
 }
 
@@ -80,6 +83,7 @@ impl Standing {
         let ready = tunnels(records).filter(|it| it.keys.contains_key(&generation) && !it.is_silent);
         new.ready = ready.map(|it| it.agent.0).collect();
         new.needs_wireguard = plan.address.is_some_and(|it| !it.is_loopback());
+        new.has_exceptions = plan.encryption.exceptions.iter().any(|id| plan.peers.contains_key(id));
         new
     }
 
@@ -165,7 +169,7 @@ pub(super) async fn report(
         }
         report.keys.clone_from(&now.keys);
         if state.phase != Phase::Settled && state.on_trial().is_none() && !now.outcome.has_failed {
-            report.step = state.step;
+            report.step = state.step.saturating_sub(now.has_exceptions.into());
         }
         // The peers need the keys before they can respond.
         send(&report);

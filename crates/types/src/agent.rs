@@ -168,6 +168,11 @@ impl Agent {
         self.contact.is_silent() || !self.is_reachable()
     }
 
+    /// Whether it has resources for the edge proxy.
+    pub fn has_edge(&self) -> bool {
+        self.info.resources.entries().iter().filter_map(|it| it.attribution.role()).any(crate::Role::is_edge)
+    }
+
     /// What is neither used nor, as the record knows, promised; `None` if more is used than there is.
     pub fn free(&self) -> Option<Resources> {
         self.total().checked_sub(&self.used).ok()

@@ -35,7 +35,10 @@ pub(super) fn records(registry: &Registry) -> BTreeMap<u64, Record> {
         let Some(IpAddr::V4(address)) = info.address else { return None };
         let inner = inner_address(agent, &mut taken);
         let (mtu, is_silent) = (underlay_mtu(info), !keys.is_empty() && record.is_silent());
-        Some((!agent.0, Record::Tunnel(TunnelRecord { agent, address, inner, mtu, blocks, keys, is_silent })))
+        let needs_mesh =
+            !keys.is_empty() && registry.encryption().keeps_mesh_for(info.conditions.encryption.step);
+        let tunnel = TunnelRecord { agent, address, inner, mtu, blocks, keys, is_silent, needs_mesh };
+        Some((!agent.0, Record::Tunnel(tunnel)))
     });
     let encryption = Some(*registry.encryption()).filter(|it| it.state() != State::Off);
     networks.chain(tunnels).chain(encryption.map(|it| (ENCRYPTION_KEY, Record::Encryption(it)))).collect()

@@ -47,8 +47,11 @@ pub(super) async fn check(
     let nodes = seen
         .agents()
         .filter(|it| for_nodes && it.info.features.contains(proffer_types::features::NAMED_NETWORKS));
-    let agents: BTreeMap<u64, &Agent> =
-        leases.chain(nodes.take(AGENTS_MAX)).map(|agent| (agent.id.0, agent)).collect();
+    let agents: BTreeMap<u64, &Agent> = leases
+        .chain(seen.edge_agents(network.id))
+        .chain(nodes.take(AGENTS_MAX))
+        .map(|agent| (agent.id.0, agent))
+        .collect();
     let agents: BTreeMap<u64, &Agent> = agents.into_iter().take(AGENTS_MAX).collect();
 
     let mut response = message!(pb::CheckNetworkResponse { agents: agents.len() as u32 });

@@ -161,9 +161,18 @@ async fn encryption_starts_rotates_and_ends_without_a_lost_packet() {
     assert_eq!(joined.connect(server).await.1, joined.address);
     assert!(sent(&cluster) >= Some(before) && device(&cluster, 1, "peers").lines().count() == 2);
     assert_eq!(json(cli(&cluster, "-o json network check shop").await)["mtu"], 1_440);
-    good(cli(&cluster, "cluster set network-encryption false").await);
-    datagrams.assert_none_lost();
+
+    // A stopped agent's tasks stay connected, and the others do not wait for it.
+    let to_joined = tasks[0].connect(joined.serve(80)).await.0;
+    cluster.agents[2].stop().await;
+    let waiting = cli(&cluster, "cluster set network-encryption false").await;
+    assert!(waiting.code == Some(1) && waiting.stderr.contains("n2"), "{waiting:?}");
     until_true("the capture shows cleartext again", LIMIT, || on_the_wire(&cluster) > 0).await;
+    assert!(exchange(&to_joined, LIMIT) && state(&cluster).await == "switching_off");
+    cluster.agents[2].start();
+    until_state(&cluster, "off").await;
+    assert!(exchange(&to_joined, LIMIT));
+    datagrams.assert_none_lost();
 
     good(cli(&cluster, "cluster set network-encryption true").await);
     good(cli(&cluster, "network allow shop --from nodes --ports 80").await);

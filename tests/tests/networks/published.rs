@@ -95,6 +95,9 @@ async fn published_ports_answer_at_their_numbers() {
         printed.contains(&public(222).to_string()) && printed.contains("127.0.0.1:5432 on n1"),
         "{printed}"
     );
+    // The edge's node has no task in the network.
+    let checked = cli(cluster, "network check shop").await;
+    assert!(checked.stdout.contains("2 agents"), "{checked:?}");
     assert!(!edge.reaches(local(5432)) && !edge.reaches(SocketAddr::new(node.address, 5432)));
     let task = cli(cluster, "run --constraint hostname=n1 -- curl -sm 5 127.0.0.1:5432").await;
     assert_eq!(task.code, Some(7), "{task:?}");

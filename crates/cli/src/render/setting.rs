@@ -32,6 +32,9 @@ pub(crate) fn traffic(state: &str) -> String {
         Some(State::SwitchingOn) => {
             "not encrypted between tasks yet: network-encryption waits for agents".into()
         }
+        Some(State::SwitchingOff) => {
+            "not encrypted between tasks: network-encryption is being switched off".into()
+        }
         _ => "not encrypted between tasks".into(),
     }
 }

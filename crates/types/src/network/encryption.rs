@@ -89,6 +89,12 @@ impl Encryption {
         Some(self.to).filter(|to| self.phase == Phase::Preparing && *to != CLEARTEXT)
     }
 
+    /// Whether an agent that has confirmed this step is still sent to through the old mesh. Switching off is the way out of a
+    /// failure, so it does not wait for absent agents, whose tasks must not be cut off either.
+    pub fn keeps_mesh_for(&self, confirmed: u64) -> bool {
+        self.phase == Phase::Switching && self.to == CLEARTEXT && confirmed < self.step.saturating_sub(1)
+    }
+
     pub fn state(&self) -> State {
         match (self.phase, self.from, self.to) {
             (Phase::Settled, _, CLEARTEXT) => State::Off,

@@ -306,6 +306,8 @@ pub struct TunnelRecord {
     pub keys: encryption::PublicKeys,
     /// It has keys, and the masters have no contact with it. Probes to it then say nothing about the path.
     pub is_silent: bool,
+    /// See [`Encryption::keeps_mesh_for`](encryption::Encryption::keeps_mesh_for).
+    pub needs_mesh: bool,
 }
 
 impl Canonical for NamedNetwork {

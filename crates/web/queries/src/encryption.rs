@@ -1,5 +1,6 @@
 //! What keeps the overlay's encryption from working, or a change of it from completing.
 
+use proffer_types::agent::Contact;
 use proffer_types::features::NETWORK_ENCRYPTION;
 use proffer_types::network::encryption::{self, CLEARTEXT, Encryption, State};
 use proffer_types::network::{NamedNetwork, TUNNEL_PORT};
@@ -23,12 +24,22 @@ impl Seen {
         self.registry.encryption()
     }
 
+    /// The agents whose edge proxies connect into a network.
+    pub fn edge_agents(&self, network: u64) -> impl Iterator<Item = &Agent> + '_ {
+        let is_exposed =
+            self.registry.network_members(network).any(|it| !it.spec.traffic.edge_ports.is_empty());
+        let participants = if is_exposed { self.registry.overlay_participants() } else { Default::default() };
+        participants.into_keys().filter_map(|id| self.agent(id)).filter(|it| it.has_edge())
+    }
+
     /// Why the change that is under way cannot complete by itself. Faults of single agents come first, because they also
     /// make paths fail.
     pub fn encryption_obstacles(&self) -> Vec<Obstacle<'_>> {
         let mut all = Vec::new();
-        // No fault delays switching off.
-        for agent in self.registry.awaited_agents().filter(|_| self.registry.wants_encryption()) {
+        let is_wanted = self.registry.wants_encryption();
+        // When switching off, a fault that the agent has reported ends with the mesh.
+        let is_obstacle = |it: &&Agent| is_wanted || it.is_silent() || it.contact == Contact::Restarting;
+        for agent in self.registry.awaited_agents().filter(is_obstacle) {
             match self.agent_obstacle(agent) {
                 Some(obstacle) => all.push(obstacle),
                 None => {
@@ -48,12 +59,16 @@ impl Seen {
             _ if all.is_empty() => return None,
             State::Rotating => "The replacement of keys waits, and traffic stays encrypted",
             State::SwitchingOn => "Encryption waits, and traffic continues in cleartext",
-            _ => "The change waits",
+            _ => "Encryption is off, except to agents that have not confirmed that",
         }
         .to_owned();
-        text.extend(all.iter().take(OBSTACLES_MAX).map(|it| format!(". {}: {}", it.cause, it.remedy)));
-        if all.len() > OBSTACLES_MAX {
-            text += &format!(". {} more such faults", all.len() - OBSTACLES_MAX);
+        let shown = &all[..all.len().min(OBSTACLES_MAX)];
+        for alike in shown.chunk_by(|one, other| one.remedy == other.remedy) {
+            let causes = Vec::from_iter(alike.iter().map(|it| it.cause.as_str()));
+            text += &format!(". {}: {}", causes.join("; "), alike[0].remedy);
+        }
+        if all.len() > shown.len() {
+            text += &format!(". `proffer network check` lists {} more", all.len() - shown.len());
         }
         Some(text)
     }
@@ -79,6 +94,8 @@ impl Seen {
         let (cause, remedy) = if agent.is_silent() {
             let remedy = format!("bring it back, or run `proffer agent gone {id}`");
             (format!("{host} is unreachable, and its tasks would be cut off"), remedy)
+        } else if agent.contact == Contact::Restarting && !self.registry.wants_encryption() {
+            (format!("The agent on {host} is stopped"), "start it".into())
         } else if !agent.info.features.contains(NETWORK_ENCRYPTION) {
             (format!("The agent on {host} has version {}", agent.info.version), "upgrade it to 0.6".into())
         } else {
@@ -96,6 +113,8 @@ impl Seen {
         let failed = blocked.chain(report.only_small.iter().map(|id| (id, false)));
         let describe = |(id, is_blocked): (&_, bool)| {
             let peer = self.agent(*id).filter(|peer| report.probed == generation && !peer.is_silent())?;
+            // That is reported by itself, and no firewall is to blame.
+            peer.info.conditions.encryption.failure.is_none().then_some(())?;
             let (one, other) = (&agent.info.hostname, &peer.info.hostname);
             let (cause, remedy) = if is_blocked {
                 let remedy = format!(

@@ -246,5 +246,6 @@ pub(super) fn tunnel_record(
         blocks,
         keys: super::encryption::keys(given.keys, &ROOT, problems)?,
         is_silent: given.silent,
+        needs_mesh: given.needs_mesh,
     })
 }

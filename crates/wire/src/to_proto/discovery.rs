@@ -60,6 +60,7 @@ pub fn endpoint_record(id: u64, record: &Record) -> agent::EndpointRecord {
                 blocks: tunnel.blocks.iter().map(ToString::to_string).collect(),
                 keys: super::encryption::keys(&tunnel.keys),
                 silent: tunnel.is_silent,
+                needs_mesh: tunnel.needs_mesh,
             };
             agent::EndpointRecord { id, tunnel: Some(tunnel), ..agent::EndpointRecord::default() }
         }

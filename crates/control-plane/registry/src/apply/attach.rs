@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use proffer_types::agent::holdings_digest;
 use proffer_types::command::{Attach, Rejection, Resume};
+use proffer_types::network::encryption::Phase;
 use proffer_types::record::{Status, Task};
 use proffer_types::{AgentState, LaunchId, Reason, TaskState, features};
 
@@ -85,6 +86,18 @@ impl Step<'_> {
         let mut info = attach.info.clone();
         if self.state.is_too_old(&info) {
             info.conditions.underlay.failure = Some(TOO_OLD.into());
+        }
+        let encryption = self.state.encryption();
+        if encryption.phase == Phase::Switching {
+            // A restarted agent has forgotten what it confirmed, but its links are as they were. A node without links starts
+            // with the current step. Otherwise the others would return to the old mesh for it, which may be about to end.
+            let is_fresh = rebooted || record.attachment == 0;
+            let least = if is_fresh {
+                encryption.step.saturating_sub(1)
+            } else {
+                record.info.conditions.encryption.step
+            };
+            info.conditions.encryption.step = info.conditions.encryption.step.max(least);
         }
         let (before, after) = (&record.info, &info);
         // What offers say of it.

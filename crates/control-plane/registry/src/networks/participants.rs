@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use proffer_types::agent::Contact;
 use proffer_types::features::{NAMED_NETWORKS, NETWORK_ENCRYPTION};
 use proffer_types::network::encryption::{CLEARTEXT, Encryption, Phase};
 use proffer_types::network::{Ipv4Net, Peer};
 use proffer_types::settings::Name;
-use proffer_types::{Agent, AgentId, AgentInfo, Role};
+use proffer_types::{Agent, AgentId, AgentInfo};
 
 use crate::Registry;
 
@@ -26,11 +27,7 @@ impl Registry {
         }
         let admits_nodes = overlays().flat_map(|overlay| &overlay.allow).any(|rule| rule.from == Peer::Nodes);
         if admits_nodes || !agents.is_empty() {
-            let has_edge = |agent: &Agent| {
-                let mut roles = agent.info.resources.entries().iter().filter_map(|it| it.attribution.role());
-                roles.any(Role::is_edge)
-            };
-            let guests = self.agents().filter(|agent| admits_nodes || has_edge(agent));
+            let guests = self.agents().filter(|agent| admits_nodes || agent.has_edge());
             for agent in guests.filter(|it| it.info.features.contains(NAMED_NETWORKS)).take(GUESTS_MAX) {
                 agents.entry(agent.id).or_default();
             }
@@ -63,8 +60,17 @@ impl Registry {
             match (is_wanted, participants.contains_key(&agent.id)) {
                 // Its tasks may still serve, and would be cut off.
                 (true, true) => is_behind || (agent.is_silent() && state.on_trial().is_some()),
+                // Until then, the others reach it through the old mesh.
+                (false, true) if state.phase == Phase::Switching && state.to == CLEARTEXT => {
+                    is_behind && features.contains(NETWORK_ENCRYPTION)
+                }
                 // Switching off is the way out of a failure, so it must not wait for one.
-                (false, true) => is_behind && could_run_tasks && features.contains(NETWORK_ENCRYPTION),
+                (false, true) => {
+                    is_behind
+                        && could_run_tasks
+                        && agent.contact == Contact::Normal
+                        && features.contains(NETWORK_ENCRYPTION)
+                }
                 (_, false) => {
                     checks_support
                         && is_behind

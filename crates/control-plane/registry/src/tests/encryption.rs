@@ -36,7 +36,7 @@ impl Lab {
         self.run(Command::SetSetting { call: AdminId::default(), order });
     }
 
-    fn remove(&mut self, agent: AgentId) {
+    fn expire(&mut self, agent: AgentId) {
         self.lose(agent);
         self.run(Command::RemoveAgent { agent });
     }
@@ -54,13 +54,35 @@ impl Lab {
     }
 }
 
+#[derive(Default)]
 struct Machine {
     agent: AgentId,
     installed: Encryption,
+    /// The agents to which it still sends through the old mesh.
+    exceptions: BTreeSet<AgentId>,
     /// Its probes of new keys fail.
     is_blocked: bool,
-    /// Encryption was switched off while it was away, which does not wait for it.
+    /// Encryption was switched off in the middle of a rotation while it was away, which does not wait for it.
     is_left_behind: bool,
+}
+
+impl Machine {
+    fn install(&mut self, lab: &Lab) {
+        let state = *lab.registry.encryption();
+        let behind =
+            lab.registry.agents().filter(|it| state.keeps_mesh_for(it.info.conditions.encryption.step));
+        let others = behind.map(|it| it.id).filter(|id| *id != self.agent);
+        (self.installed, self.exceptions, self.is_left_behind) = (state, others.collect(), false);
+    }
+
+    fn confirmation(&self) -> u64 {
+        let has_failed = self.is_blocked && self.installed.on_trial().is_some();
+        if has_failed { 0 } else { self.installed.step - u64::from(!self.exceptions.is_empty()) }
+    }
+
+    fn sends_to(&self, other: &Self) -> u64 {
+        if self.exceptions.contains(&other.agent) { self.installed.from } else { self.installed.sending() }
+    }
 }
 
 #[derive(Default)]
@@ -87,24 +109,23 @@ impl Model {
             }
             (6, _) | (_, None) => {
                 // It gets the current table before its first task.
-                let (agent, installed) = (lab.encrypting_agent(), *lab.registry.encryption());
-                self.machines.push(Machine { agent, installed, is_blocked: false, is_left_behind: false });
+                let mut machine = Machine { agent: lab.encrypting_agent(), ..Machine::default() };
+                machine.install(lab);
+                self.machines.push(machine);
             }
-            (7 | 8, Some(machine)) => lab.remove(machine.agent),
+            (7 | 8, Some(machine)) => lab.expire(machine.agent),
             (9, Some(machine)) => drop(lab.lose(machine.agent)),
             (10..13, Some(machine)) => machine.is_blocked = rng.chance(30),
             // A restart forgets what was confirmed.
             (13, Some(machine)) => lab.confirm(machine.agent, 0),
-            (14..36, Some(machine)) => (machine.installed, machine.is_left_behind) = (state, false),
-            (_, Some(machine)) => {
-                let has_failed = machine.is_blocked && machine.installed.on_trial().is_some();
-                lab.confirm(machine.agent, if has_failed { 0 } else { machine.installed.step });
-            }
+            (14..36, Some(machine)) => machine.install(lab),
+            (_, Some(machine)) => lab.confirm(machine.agent, machine.confirmation()),
         }
         self.machines.retain(|it| lab.registry.agent(it.agent).is_some());
         let is_wanted = lab.registry.wants_encryption();
         for machine in &mut self.machines {
-            machine.is_left_behind |= !is_wanted && lab.agent_record(machine.agent).is_silent();
+            machine.is_left_behind |=
+                !is_wanted && state.state() == State::Rotating && lab.agent_record(machine.agent).is_silent();
         }
         self.is_promised = is_wanted && (self.is_promised || lab.registry.encryption().state() == State::On);
     }
@@ -114,9 +135,10 @@ impl Model {
         self.seen.insert(state.state());
         assert!(state.from == state.to || port(9, state.from) != port(9, state.to), "{state:?}");
         assert!(state.state() != State::On || state.to > self.distrusted, "{state:?}");
-        let served = || self.machines.iter().filter(|it| !it.is_left_behind).map(|it| it.installed);
+        let served = || self.machines.iter().filter(|it| !it.is_left_behind);
         for (sender, receiver) in served().flat_map(|one| served().map(move |other| (one, other))) {
-            assert!(receiver.accepts(sender.sending()), "{sender:?} is refused by {receiver:?}");
+            let (sent, accepting) = (sender.sends_to(receiver), receiver.installed);
+            assert!(accepting.accepts(sent), "{sent} of {:?} is refused by {accepting:?}", sender.installed);
         }
         let accepts_cleartext = self.machines.iter().any(|it| it.installed.accepts(CLEARTEXT));
         assert!(!(self.is_promised && accepts_cleartext), "{state:?}");
@@ -126,7 +148,7 @@ impl Model {
 #[test]
 fn in_random_histories_no_agent_sends_what_another_refuses() {
     let mut seen = BTreeSet::new();
-    for seed in 0..100 {
+    for seed in 0..1_000 {
         let (mut lab, mut model, mut rng) = (Lab::with_overlay(), Model::default(), Rng(seed));
         for _ in 0..400 {
             model.step(&mut lab, &mut rng);
@@ -162,7 +184,7 @@ fn an_old_agent_delays_encryption_and_later_gets_no_tasks() {
     let (agents, old) = ([lab.encrypting_agent()], lab.overlay_agent(""));
     lab.set_encryption(true);
     assert_eq!(lab.settle(&agents), State::SwitchingOn);
-    lab.remove(old);
+    lab.expire(old);
     assert_eq!(lab.settle(&agents), State::On);
     let old = lab.overlay_agent("");
     let obstacle = lab.registry.networks().next().unwrap().obstacle(&lab.agent_record(old).info);

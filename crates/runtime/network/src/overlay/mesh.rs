@@ -57,6 +57,8 @@ pub struct Encryption {
     /// The port of the mesh through which packets are sent; `None` for VXLAN.
     pub sending: Option<u16>,
     pub refuses_cleartext: bool,
+    /// The peers that do not accept cleartext yet. Instead of VXLAN, the first mesh leads to them.
+    pub exceptions: BTreeSet<u64>,
 }
 
 /// A peer as a device has it.

@@ -405,21 +405,24 @@ impl Overlay {
         for (port, link) in &mesh_links {
             routes.insert(Route { is_sink: true, to: mesh::probe_range(*port), link: *link, via: None });
         }
-        if let Some(link) = encryption.sending.map_or(tunnel_link, |port| mesh_links.get(&port).copied()) {
-            for peer in remote.values() {
-                let via = Some(peer.inner).filter(|_| encryption.sending.is_none());
-                if via.is_some() {
-                    kernel::add_peer(socket, link, peer.inner, mac(peer.inner), peer.address)
-                        .map_err(Error::kernel("add a peer of the tunnel"))?;
-                }
-                let blocks = peer.blocks.iter().copied().filter(|block| network_of(block).is_some());
-                routes.extend(blocks.chain([peer.inner.into()]).map(|to| Route {
-                    is_sink: false,
-                    to,
-                    link,
-                    via,
-                }));
+        for (id, peer) in &remote {
+            let kept = encryption.meshes.first().filter(|_| encryption.exceptions.contains(id));
+            let mesh = encryption.sending.or_else(|| kept.map(|it| it.port));
+            let Some(link) = mesh.map_or(tunnel_link, |port| mesh_links.get(&port).copied()) else {
+                continue;
+            };
+            let via = mesh.is_none().then_some(peer.inner);
+            if via.is_some() {
+                kernel::add_peer(socket, link, peer.inner, mac(peer.inner), peer.address)
+                    .map_err(Error::kernel("add a peer of the tunnel"))?;
             }
+            let blocks = peer.blocks.iter().copied().filter(|block| network_of(block).is_some());
+            routes.extend(blocks.chain([peer.inner.into()]).map(|to| Route {
+                is_sink: false,
+                to,
+                link,
+                via,
+            }));
         }
         let removed = kernel::set_routes(socket, number, own.inner, &routes)
             .map_err(Error::kernel("write the routes of named networks"))?;

@@ -44,6 +44,7 @@ fn plan(n: u8, ports: &[u16]) -> Plan {
             meshes: ports.iter().map(mesh).collect(),
             sending: Some(ports[0]),
             refuses_cleartext: true,
+            exceptions: [].into(),
         },
         ..Plan::default()
     }
