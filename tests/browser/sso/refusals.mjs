@@ -22,7 +22,9 @@ for (const [cause, changes, options] of [
   provider.forge = claims => token({ ...claims, ...changes }, provider.key, options);
   await refuses(await inDashboard('ann'), cause);
 }
-provider.forge = claims => token(claims, { ...newKey(), kid: provider.key.kid });
+// Made beforehand: on a busy machine, that takes longer than the masters wait for a token.
+const otherKey = { ...newKey(), kid: provider.key.kid };
+provider.forge = claims => token(claims, otherKey);
 await refuses(await inDashboard('ann'), /ignature/);
 provider.forge = claims => token(claims, provider.key);
 
