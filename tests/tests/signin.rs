@@ -193,7 +193,7 @@ async fn programs_show_their_token_on_every_route() {
                     || (path == "/api/v1/cluster/scale"
                         && answer.text.contains("account ci lacks the permission auth.change"));
                 let expected = expected
-                    || (path == "/api/v1/settings"
+                    || (["/api/v1/settings", "/api/v1/network-keys/rotate"].contains(&path.as_str())
                         && answer.text.contains("account ci lacks the permission master.change"));
                 assert!(expected, "{method} {path}: {answer:?}");
             }
