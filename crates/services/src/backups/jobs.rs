@@ -320,7 +320,7 @@ impl Worker<'_> {
             state.each_item(|_, item| {
                 if item.listed().any(|it| it.repository == *name) {
                     let error = Some(format!(
-                        "the repository {name} has disappeared from the target, with its backups"
+                        "there is no repository {name} at the target any more: its backups are lost"
                     ));
                     item.verification = Some(Attempt { started_ms: now, error });
                     item.want(now);
