@@ -115,7 +115,10 @@ mod tests {
     fn only_the_tools_of_the_selected_packages_are_needed() {
         let tools = |packages: &[&str]| needed_by(packages).iter().map(|needed| needed.0).collect::<Vec<_>>();
         assert_eq!(tools(&["proffer-wal"]), ["cc", "sh", "ip"]);
-        assert_eq!(tools(&["proffer-wal", "proffer-network"]), ["cc", "sh", "ip", "nft", "iptables-nft"]);
+        assert_eq!(
+            tools(&["proffer-wal", "proffer-network"]),
+            ["cc", "sh", "ip", "nft", "wireguard-go", "iptables-nft"]
+        );
         assert_eq!(tools(&[]).len(), TOOLS.len());
     }
 }
