@@ -34,6 +34,8 @@ export async function start({ secret, redirects }) {
       features: { deviceFlow: { enabled: true } },
       pkce: { required: () => true },
       rotateRefreshToken: true,
+      // A scenario keeps a code through several other sign-ins. On a busy machine that takes longer than the default minute.
+      ttl: { AuthorizationCode: 15 * 60 },
       findAccount: (_, sub) => people.has(sub) ? { accountId: sub, claims: () => ({ sub, email: `${sub}@example.com`, groups: people.get(sub) }) } : undefined,
     });
     instance.use(async (context, next) => {

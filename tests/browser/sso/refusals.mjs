@@ -51,7 +51,8 @@ await other.goto(mixed.href);
 await refuses(other, /invalid_grant/);
 assert.equal((await json('admin', 'auth provider list')).providers[0].sessions, 0);
 await page.goto(url.href);
-await page.waitForSelector('.account', { state: 'attached' });
+await page.waitForSelector('.account, [role=alert]', { state: 'attached' });
+assert.match(await page.textContent('body'), /Signed in as corp:ann@example.com/);
 
 // A foreign page is never the target, and a foreign origin gets no code.
 for (const foreign of ['https://example.com/ui', '//example.com/ui', '/\\example.com']) {
