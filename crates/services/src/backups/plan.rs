@@ -9,7 +9,7 @@ use proffer_records::backup::{CLUSTER, Mode};
 use proffer_restic::{Kind, repository_name};
 
 use super::catalog::DAY_MS;
-use super::state::{Failure, Item, State, team_of};
+use super::state::{Failure, Item, Repository, State, team_of};
 use super::world::{Source, World};
 
 /// With the time of one upload, this is what a database can lose.
@@ -25,6 +25,8 @@ const CHECK_VALID_MS: u64 = 300_000;
 pub(super) const TIDY_DELAY_MS: u64 = 3_600_000;
 /// After this time it no longer waits until nothing else is due.
 const TIDY_PATIENCE_MS: u64 = 6 * 3_600_000;
+/// The lock of a killed restic expires before so many attempts.
+pub(super) const TIDY_FAILURES: u32 = 7;
 /// Of backups, restores and maintenance on one agent. One team has only one of each, and so cannot delay all others.
 const JOBS_PER_AGENT: usize = 2;
 /// After this time a job no longer delays others: it leaves its slot for one of a second set.
@@ -345,6 +347,14 @@ impl Planner<'_> {
         holders.map_or(self.any, |all| all[failure.map_or(0, |it| it.count as usize / 2) % all.len()])
     }
 
+    /// A connected agent whose interrupted prune may still lock the repository for all others.
+    fn locker_of(&self, repository: &Repository) -> Option<AgentId> {
+        let failures = repository.failure.as_ref().map_or(0, |it| it.count);
+        let lockers = repository.lockers.iter().map(|id| AgentId(*id));
+        let connected = lockers.filter(|it| self.world.agents.binary_search(it).is_ok());
+        connected.cycle().nth(failures as usize).filter(|_| failures < TIDY_FAILURES)
+    }
+
     fn restores(&mut self) {
         let awaits_images = self.world.sources.iter().any(|(name, source)| {
             let item = self.state.items.get(name).filter(|_| source.is_lost);
@@ -406,7 +416,8 @@ impl Planner<'_> {
                 }
                 () => continue,
             };
-            self.add(work, self.agent_of(team, failure), team, vec![name.clone()]);
+            let agent = self.locker_of(repository).unwrap_or_else(|| self.agent_of(team, failure));
+            self.add(work, agent, team, vec![name.clone()]);
             // A log's uploads are short, and must not wait for another repository's maintenance.
             let is_held_up = self.tasks.iter().any(|it| it.is_long && it.repositories.contains(name));
             self.reserved.extend((is_urgent && !repository.is_log && !is_held_up).then(|| name.clone()));

@@ -18,8 +18,6 @@ const RUNNING_MAX_MS: u64 = 24 * 3_600_000;
 const GAP_SHOWN_MS: u64 = 3_600_000;
 /// The same for a log that is behind without an error, as while its primary is down.
 const LOG_LAG_MS: u64 = 300_000;
-/// The lock of a killed restic expires before so many attempts.
-const TIDY_FAILURES: u32 = 7;
 
 /// Everything at one moment.
 pub(crate) struct Report {
@@ -264,7 +262,7 @@ impl Report {
             let problem =
                 of_target(name, Severity::Warning, &format!("The repository {name} cannot be maintained"));
             all.extend(
-                (failure.count >= TIDY_FAILURES)
+                (failure.count >= super::plan::TIDY_FAILURES)
                     .then(|| problem.because(&failure.cause, "Correct that, and run `proffer backup prune`")),
             );
         }

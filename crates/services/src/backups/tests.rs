@@ -8,7 +8,7 @@ use proffer_wire::backups::v1::Snapshot;
 
 use super::catalog::{DAY_MS, batch_tags, log_for};
 use super::plan::{self, Check, Task, Work};
-use super::state::{Part, Repository, Restore, State};
+use super::state::{Cause, Failure, Part, Repository, Restore, State};
 use super::world::{Source, World};
 
 const DB: &str = "eng/db/server";
@@ -234,6 +234,21 @@ fn only_the_lock_of_an_agent_that_is_gone_is_removed() {
     assert_eq!(planned(&state, &world), [Work::Unlock("log-eng".into())]);
     world.away.push(AgentId(2));
     assert_eq!(planned(&state, &world), []);
+}
+
+#[test]
+fn maintenance_resumes_on_the_agent_that_may_have_left_a_lock() {
+    let (mut state, mut world, locker) = (site(), world(), AgentId(2));
+    world.agents.push(locker);
+    for (failures, expected) in [(1, locker), (3, locker), (50, AGENT)] {
+        let repository = state.site.repositories.get_mut("team-eng").expect("known");
+        repository.lockers.insert(locker.0);
+        repository.prune_ms = Some(1);
+        repository.failure =
+            Some(Failure { count: failures, ..Failure::after(None, Cause::new("lost"), 0, 0) });
+        let agents = Vec::from_iter(beside(&[], &state, &world).into_iter().map(|it| it.agent));
+        assert_eq!(agents, [expected], "after {failures} failures");
+    }
 }
 
 /// Pods of HDFS, each with the type that precedes its own.
