@@ -120,7 +120,12 @@ async function jobs() {
   await submit('text=Continue in JSON');
   await submit('text=Save job');
   assert.equal(json('job show eng.report').schedules[0].timezone, 'Asia/Tokyo');
-  await page.dblclick('button[form=run]');
+  // A double click submits twice. A real one could land on the next page, whose button there holds the run.
+  await page.$eval('form#run', async form => {
+    const response = await fetch(form.action, { method: 'POST', body: new URLSearchParams(new FormData(form)) });
+    if (!response.url.includes('/runs/')) throw new Error(`the first submission started no run: ${response.status}`);
+  });
+  await page.click('button[form=run]');
   await page.waitForURL('**/runs/*');
   // The page reloads itself to show the first task's output, which must not race with the next navigation.
   await page.waitForSelector('#log', { state: 'attached' });
