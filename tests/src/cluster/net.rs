@@ -128,12 +128,14 @@ impl Net {
         Ok(())
     }
 
-    /// Runs `action`, and returns the number of lines with `marker` that crossed the bridge meanwhile.
+    /// Runs `action`, and returns how often `marker` crossed the bridge meanwhile.
     ///
     /// # Panics
     /// If `tcpdump` does not start.
     pub fn count_on_the_wire(&self, marker: &str, action: impl FnOnce()) -> usize {
         use std::io::BufRead;
+
+        const END: &str = "the-end-of-the-capture";
 
         struct Running(std::process::Child);
         impl Drop for Running {
@@ -150,12 +152,20 @@ impl Net {
         let mut errors = std::io::BufReader::new(dump.0.stderr.take().expect("a pipe")).lines();
         assert!(errors.any(|line| line.expect("text").contains("listening on")), "tcpdump has failed");
         let mut search = Command::new("grep");
-        search.args(["-caF", marker]).env("LC_ALL", "C").stdin(dump.0.stdout.take().expect("a pipe"));
-        let search = search.stdout(Stdio::piped()).spawn().expect("grep");
+        search.args(["-oaF", "--line-buffered", "-e", marker, "-e", END]).env("LC_ALL", "C");
+        search.stdin(dump.0.stdout.take().expect("a pipe")).stdout(Stdio::piped());
+        let mut search = Running(search.spawn().expect("grep"));
+        let found = std::io::BufReader::new(search.0.stdout.take().expect("a pipe")).lines();
+        let count = std::thread::spawn(|| found.map_while(Result::ok).position(|line| line == END));
         action();
-        drop(dump);
-        let found = search.wait_with_output().expect("grep").stdout;
-        String::from_utf8_lossy(&found).trim().parse().expect("a number")
+        // Once a later packet is found, the capture has caught up with the action.
+        let socket = std::net::UdpSocket::bind(format!("{}.{HOST}:0", self.subnet)).expect("a port");
+        socket.set_broadcast(true).expect("a socket");
+        while !count.is_finished() {
+            socket.send_to(format!("{END}\n").as_bytes(), format!("{}.255:9", self.subnet)).expect("a route");
+            std::thread::sleep(std::time::Duration::from_millis(20));
+        }
+        count.join().expect("no panic").expect("tcpdump runs to the end")
     }
 
     fn bridge(&self) -> String {

@@ -107,13 +107,9 @@ async fn encryption_starts_rotates_and_ends_without_a_lost_packet() {
     let tasks = tasks(&cluster).await;
     let server = tasks[1].serve(80);
     let kept = tasks[0].connect(server).await.0;
-    let on_the_wire = |cluster: &Cluster| {
-        cluster.net().count_on_the_wire(MARKER, || {
-            assert!(exchange(&kept, LIMIT));
-            std::thread::sleep(SILENCE);
-        })
-    };
-    until_true("the capture shows cleartext", LIMIT, || on_the_wire(&cluster) > 0).await;
+    let on_the_wire =
+        |cluster: &Cluster| cluster.net().count_on_the_wire(MARKER, || assert!(exchange(&kept, LIMIT)));
+    assert_ne!(on_the_wire(&cluster), 0, "the capture sees nothing");
     let receiver = tasks[1].within(|| UdpSocket::bind("0.0.0.0:99").expect("a free port"));
     let forged = forged_packet(&on_node(&cluster, 1, "ip -o link show type vxlan"), &tasks[1], 1);
     let (sender, port) = (Host::node(&cluster, 0), SocketAddr::new(Host::node(&cluster, 1).address, 4_789));
