@@ -239,7 +239,7 @@ fn overlay_records<'a>(all: impl IntoIterator<Item = &'a pb::EndpointRecord>) ->
         it.network.is_some()
             || it.tunnel.is_some()
             || it.encryption.is_some()
-            || it.member.as_ref().is_some_and(has_rules)
+            || it.member.as_ref().is_some_and(|member| has_rules(member) || !it.ports.is_empty())
     });
     wanted.filter_map(|record| Some((record.id, from_proto::endpoint_record(record.clone()).ok()?))).collect()
 }

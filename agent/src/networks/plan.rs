@@ -41,9 +41,9 @@ pub(super) fn of(
         Some(Allow { from, ports: rule.ports.map(ports) })
     };
     let mut plan = Plan::default();
-    let mut edge_ports: BTreeMap<u64, BTreeSet<u16>> = BTreeMap::new();
-    for (_, member) in members(records) {
-        edge_ports.entry(member.network).or_default().extend(&member.edge_ports);
+    let mut edge_ports: BTreeMap<u64, BTreeSet<_>> = BTreeMap::new();
+    for (task, member) in members(records) {
+        edge_ports.entry(member.network).or_default().extend(ports_for_edge(task, member));
     }
     if let Some(IpAddr::V4(address)) = address {
         plan.address = Some(address);
@@ -141,6 +141,17 @@ fn members(records: &BTreeMap<u64, Record>) -> impl Iterator<Item = (&TaskRecord
         Record::Task(task) => Some((task, task.member.as_ref()?)),
         _ => None,
     })
+}
+
+/// Its routed ports, and those that its node publishes anyway. With encryption, the proxy reaches the latter through the network too.
+/// They are always open, so that the proxy can change its path at any time.
+fn ports_for_edge(task: &TaskRecord, member: &Member) -> BTreeSet<(Protocol, u16)> {
+    let mut all = BTreeSet::from_iter(member.edge_ports.iter().map(|port| (Protocol::Tcp, *port)));
+    for (port, named) in member.ports.iter().take(task.ports.len()) {
+        all.extend(named.protocol.has_tcp().then_some((Protocol::Tcp, *port)));
+        all.extend(named.protocol.has_udp().then_some((Protocol::Udp, *port)));
+    }
+    all
 }
 
 /// The stable addresses of the networks that have blocks on this node.

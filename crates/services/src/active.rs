@@ -244,8 +244,13 @@ impl Active {
         let backups = Arc::new(Box::pin(crate::backups::Backups::load(term.clone())).await?);
         let (acme, certificates) = Box::pin(crate::acme::Worker::load(term.clone())).await?;
         edge.on_certificates(certificates);
-        if let Ok(Some(inputs)) = Box::pin(settings.read(Default::default())).await {
-            edge.on_inputs(inputs);
+        match Box::pin(settings.read(Default::default())).await {
+            Ok(inputs) => inputs.into_iter().for_each(|inputs| edge.on_inputs(inputs)),
+            Err(error) if error.downcast_ref().and_then(proffer_client::admin::Error::refused).is_some() => {
+                warn!(%error, "cannot read the edge proxy's settings")
+            }
+            // A table without them would lead around an encrypted network.
+            Err(error) => return Err(error),
         }
 
         let framework = identity.framework.text(cell);

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 
 use proffer_tests::cluster::{Cluster, Ran, until_true};
@@ -167,6 +167,46 @@ async fn published_ports_answer_at_their_numbers() {
     assert!(failed.code == Some(1) && failed.stderr.contains("9000/tcp is in use"), "{failed:?}");
     let (failed, _) = add(cluster, &dir, "-p wiki --wait --force", &[("web", 0, "ports: [9000:1]")]).await;
     assert!(failed.code == Some(1) && failed.stdout.contains("is not published"), "{failed:?}");
+    ran_on();
+}
+
+#[tokio::test]
+async fn the_edge_proxy_leaves_host_ports_while_the_network_is_encrypted() {
+    const TEXT: &str = "a-visitors-secret";
+    let test = "the_edge_proxy_leaves_host_ports_while_the_network_is_encrypted";
+    let Some((mut cluster, dir)) = prepare_with_image(test) else { return };
+    cluster.agents[0].flag("--edge", "true");
+    let services = Services::on(cluster.started().await, 1).await;
+    let cluster = &services.cluster;
+    let (added, markers) = add(cluster, &dir, "-p shop", &[("web", 1, "ports: [8080:7, 8080:7/udp]")]).await;
+    good(added);
+    let (web, edge) = (Host::sleeping(&markers[0]).await, Host::node(cluster, 0));
+    serve_udp(&web, web.serve(7), <[u8]>::to_vec);
+    // The visitor is on the proxy's node, so only the proxy's traffic crosses the bridge.
+    let public = SocketAddr::new(edge.address, 8_080);
+    let socket = edge.within(|| UdpSocket::bind("0.0.0.0:0")).expect("a socket");
+    socket.connect(public).and_then(|()| socket.set_read_timeout(Some(SILENCE))).expect("a route");
+    let over_tcp = || {
+        let mut stream = edge.within(|| TcpStream::connect(public)).expect("a connection");
+        stream
+            .set_read_timeout(Some(LIMIT))
+            .and_then(|()| stream.write_all(TEXT.as_bytes()))
+            .expect("it is open");
+        stream.shutdown(Shutdown::Write).expect("it is open");
+        assert!(std::io::read_to_string(stream).expect("a response").ends_with(TEXT));
+    };
+    let over_udp = || {
+        let is_echoed = || socket.send(TEXT.as_bytes()).and_then(|_| socket.recv(&mut [0])).is_ok();
+        assert!((0..100).any(|_| is_echoed()), "no datagram returns");
+    };
+    edge.connect(public).await;
+    for (setting, is_readable) in [("false", true), ("true", false), ("false", true)] {
+        good(cli(cluster, &format!("cluster set network-encryption {setting}")).await);
+        for visit in [&over_tcp as &dyn Fn(), &over_udp] {
+            let is_seen = || cluster.net().count_on_the_wire(TEXT, visit) > 0;
+            until_true(&format!("the proxy follows {setting}"), LIMIT, || is_seen() == is_readable).await;
+        }
+    }
     ran_on();
 }
 

@@ -22,8 +22,8 @@ pub(crate) fn value(setting: &ClusterSetting) -> String {
 
 /// Which traffic between tasks is encrypted in this state of `network-encryption`.
 pub(crate) fn traffic(state: &str) -> String {
-    const REST: &str = "Not encrypted: host and bridge tasks, ports published on nodes (hostPort), CNI networks, and connections that leave \
-                        named networks";
+    const REST: &str = "Not encrypted: host and bridge tasks, CNI networks, connections that leave named networks, and those to a \
+                        hostPort that do not come from the edge proxy";
     match State::from_name(state) {
         Some(State::On) => format!("named networks are encrypted between nodes. {REST}"),
         Some(State::Rotating) => {

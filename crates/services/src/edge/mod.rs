@@ -11,7 +11,7 @@ mod status;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use crate::router::{Challenge, Claims, Generation, Report, Routes, Table, has_labels};
@@ -448,10 +448,13 @@ impl Edge {
                     continue;
                 }
                 joining.extend((serves && instance.route == Route::Joining).then_some(&instance.id));
+                let is_encrypted =
+                    self.inputs.as_ref().zip(spec.network()).is_some_and(|(it, name)| it.is_encrypted(name));
                 for (index, route) in ports {
-                    let server =
-                        address(actual, instance, spec, *index).map(|at| (server_id(&instance.id), at));
-                    if let Some((_, at)) = server.as_ref().filter(|_| spec.ports()[*index].published) {
+                    let uses_host_port = spec.ports()[*index].published && !is_encrypted;
+                    let server = address(actual, instance, spec, *index, uses_host_port)
+                        .map(|at| (server_id(&instance.id), at));
+                    if let Some((_, at)) = server.as_ref().filter(|_| uses_host_port) {
                         targets.push((instance.agent, at.port(), Role::new(spec.role()).unwrap_or_default()));
                     }
                     if serves && !is_green { &mut routes[*route].servers } else { &mut silent[*route] }
@@ -587,9 +590,15 @@ fn server_id(instance: &InstanceId) -> String {
 }
 
 /// Where an instance has the port with this index. The ports of a pod are counted across its containers.
-fn address(actual: &Actual, instance: &Instance, spec: &Spec, index: usize) -> Option<SocketAddr> {
+fn address(
+    actual: &Actual,
+    instance: &Instance,
+    spec: &Spec,
+    index: usize,
+    uses_host_port: bool,
+) -> Option<SocketAddr> {
     let ports = spec.ports();
-    let is_published = ports.get(index)?.published;
+    let inside = ports.get(index)?.container_port;
     let (task, index) = match spec {
         Spec::App(_) => (instance.tasks.first()?, index),
         Spec::Pod(pod) => {
@@ -599,9 +608,9 @@ fn address(actual: &Actual, instance: &Instance, spec: &Spec, index: usize) -> O
             (task, ports[..index].iter().filter(|port| port.container == container).count())
         }
     };
-    let ip: IpAddr = match is_published {
-        true => actual.agent(instance.agent)?.address.parse().ok()?,
-        false => task.address?.into(),
-    };
-    Some(SocketAddr::new(ip, *task.ports.get(index)?))
+    let given = *task.ports.get(index)?;
+    Some(match uses_host_port {
+        true => SocketAddr::new(actual.agent(instance.agent)?.address.parse().ok()?, given),
+        false => (task.address?, if inside == 0 { given } else { inside }).into(),
+    })
 }

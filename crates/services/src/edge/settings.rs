@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use proffer_client::RefusedKind;
 use proffer_types::acme::{Domains, directory_url};
+use proffer_types::network::encryption::State;
 use proffer_types::settings::{IMPORT_PREFIX, Name, Setting, format_networks, parse_networks};
 use proffer_types::text::parse_duration_ms;
 use proffer_wire::scheduler::v1::GetCertificatesRequest;
@@ -85,9 +86,15 @@ pub(crate) struct Inputs {
     pub(super) certificates: BTreeMap<String, Certificate>,
     /// What is wrong with their current values.
     pub(super) problems: BTreeMap<String, String>,
+    /// While the overlay is encrypted, the networks that are not on it. A network that is too new to be listed counts as encrypted.
+    pub(super) unencrypted_networks: Option<BTreeSet<String>>,
 }
 
 impl Inputs {
+    pub(super) fn is_encrypted(&self, network: &str) -> bool {
+        self.unencrypted_networks.as_ref().is_some_and(|all| !all.contains(network))
+    }
+
     pub(super) fn is_missing(&self, secret: &str) -> bool {
         self.problems.get(secret).is_some_and(|problem| problem == MISSING)
     }
@@ -119,6 +126,14 @@ impl Reader {
             }
             listed => listed?,
         };
+        let is_encrypted = |state: &str| matches!(State::from_name(state), Some(State::On | State::Rotating));
+        self.inputs.unencrypted_networks =
+            if listed.iter().any(|it| it.state.as_deref().is_some_and(is_encrypted)) {
+                let all = self.term.admin.networks().await?.into_iter();
+                Some(all.filter(|it| !it.cni_config.is_empty()).map(|it| it.name).collect())
+            } else {
+                None
+            };
         for row in listed {
             let Some(name) = Name::from_name(&row.name) else { continue };
             let mut setting = Setting { set: row.set, imported: None };

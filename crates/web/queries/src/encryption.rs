@@ -26,8 +26,11 @@ impl Seen {
 
     /// The agents whose edge proxies connect into a network.
     pub fn edge_agents(&self, network: u64) -> impl Iterator<Item = &Agent> + '_ {
-        let is_exposed =
-            self.registry.network_members(network).any(|it| !it.spec.traffic.edge_ports.is_empty());
+        // With encryption, the proxies use no host ports.
+        let is_exposed = self.registry.network_members(network).any(|it| {
+            !it.spec.traffic.edge_ports.is_empty()
+                || (self.registry.wants_encryption() && !it.spec.container.ports.is_empty())
+        });
         let participants = if is_exposed { self.registry.overlay_participants() } else { Default::default() };
         participants.into_keys().filter_map(|id| self.agent(id)).filter(|it| it.has_edge())
     }

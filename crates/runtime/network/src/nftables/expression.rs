@@ -441,6 +441,6 @@ impl Rule<'_, '_> {
     }
 }
 
-fn number(protocol: Protocol) -> u8 {
+pub(super) fn number(protocol: Protocol) -> u8 {
     (if protocol == Protocol::Tcp { libc::IPPROTO_TCP } else { libc::IPPROTO_UDP }) as u8
 }

@@ -15,7 +15,7 @@ use libc::{
 
 use super::expression::End::{Client, Destination, FirstDestination, Server, Source};
 use super::expression::Verdict::{Accept, Drop};
-use super::expression::{Rule, Way};
+use super::expression::{Rule, Way, number};
 use super::*;
 use crate::overlay::{
     DOCKER_DNS, EDGE_GROUP, EXEMPT_MARK, Isolation, Loopback, NamedNetwork, PROBE_RANGE, ROUTE_MARK,
@@ -262,11 +262,11 @@ impl Table {
             it.marked(true, EXEMPT_MARK).listed(Destination, true, NETWORKS).mark_connection(EXEMPT_MARK)
         });
         for network in &self.networks {
-            for port in &network.edge_ports {
+            for (protocol, port) in &network.edge_ports {
                 chain.add(|it| {
                     it.socket_group(EDGE_GROUP)
                         .address(Destination, true, network.subnet)
-                        .protocol(TCP)
+                        .protocol(number(*protocol))
                         .destination_port(*port)
                         .mark_connection(EXEMPT_MARK)
                 });
@@ -389,11 +389,11 @@ impl Table {
             chain.add(|it| {
                 it.link(Way::Out, true, link).address(Source, true, LOOPBACK).come_from(subnet.network())
             });
-            for port in &network.edge_ports {
+            for (protocol, port) in &network.edge_ports {
                 chain.add(|it| {
                     it.link(Way::Out, true, link)
                         .address(Source, true, TUNNEL_RANGE)
-                        .protocol(TCP)
+                        .protocol(number(*protocol))
                         .destination_port(*port)
                         .come_from(subnet.network())
                 });

@@ -106,8 +106,8 @@ pub struct NamedNetwork {
     /// Its containers reach nothing outside named networks.
     pub internal: bool,
     pub allow: Vec<Allow>,
-    /// The TCP ports to which the edge proxy may connect.
-    pub edge_ports: BTreeSet<u16>,
+    /// The ports to which the edge proxy may connect.
+    pub edge_ports: BTreeSet<(Protocol, u16)>,
 }
 
 /// Lets connections into a network.
