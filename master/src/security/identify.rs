@@ -1,6 +1,7 @@
 //! Who makes a call, by what its connection and its headers prove.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use proffer_identity::Why;
 use proffer_identity::token::{Kind, Token, TokenError};
@@ -40,6 +41,8 @@ impl Proof {
 pub(crate) struct Party {
     pub(crate) caller: Caller,
     pub(crate) rights: Rights,
+    /// See [`Access::included_accounts`].
+    pub(crate) included: Vec<Arc<str>>,
     /// The key of a node.
     key: Option<KeyId>,
     /// For a master: the lowest number of an authority that was good enough.
@@ -50,11 +53,11 @@ pub(crate) struct Party {
 
 impl Party {
     pub(crate) fn anonymous(rights: Rights) -> Self {
-        Self { caller: Caller::anonymous(), rights, key: None, since: 0, token: None }
+        Self { caller: Caller::anonymous(), rights, included: Vec::new(), key: None, since: 0, token: None }
     }
 
     fn node(caller: Caller, rights: Rights, key: KeyId) -> Self {
-        Self { caller, rights, key: Some(key), since: 0, token: None }
+        Self { caller, key: Some(key), ..Self::anonymous(rights) }
     }
 
     /// The services daemon on the master with this key. Its rights end with that key, or with the cluster key.
@@ -121,7 +124,9 @@ pub(crate) enum Stranger {
     TlsRequired,
     #[error("{0}")]
     NoToken(#[from] TokenError),
-    #[error("the token {0} is not known: it was revoked, or belongs to another cluster")]
+    #[error(
+        "the token {0} is not known: it was revoked, or belongs to another cluster; `proffer login` signs in again"
+    )]
     UnknownToken(TokenId),
     #[error("the token {0} has expired: ask an administrator for a new one")]
     Ended(TokenId),
@@ -242,7 +247,8 @@ fn account(access: &Access, text: &str, shown: &Shown<'_>) -> Result<Party, Stra
     let caller =
         Caller { principal: account.name.clone(), kind: CallerKind::Account, revision: account.revision };
     let rights = Rights::Granted(account.grants.clone());
-    Ok(Party { caller, rights, key: None, since: 0, token: Some((stored.id, stored.until)) })
+    let (included, token) = (access.included_accounts(account), Some((stored.id, stored.until)));
+    Ok(Party { caller, rights, included, key: None, since: 0, token })
 }
 
 #[cfg(test)]

@@ -131,6 +131,11 @@ impl Connection {
         self.sight.clone()
     }
 
+    /// The token that the call has shown.
+    pub(crate) fn token(&self) -> Option<TokenId> {
+        self.token
+    }
+
     /// What the connection itself has proved.
     pub(crate) fn proof(&self) -> &Proof {
         &self.proof
@@ -166,7 +171,11 @@ impl Connection {
     fn with(&self, party: Party) -> Self {
         self.used.note(&party);
         let token = party.token().map(|(token, _)| token);
-        Self { sight: Sight::new(party.caller, party.rights), token, ..self.clone() }
+        Self {
+            sight: Sight::new(party.caller, party.rights).including(party.included),
+            token,
+            ..self.clone()
+        }
     }
 
     /// Closes the whole connection when notified. A client that does not read receives nothing else.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proffer_types::access::provider::Provider;
+use proffer_types::access::provider::{Identity, Provider};
 use proffer_types::access::{
     Account, AccountToken, Authority, JoinToken, KeyId, MachineRecord, Node, NodeRole, Protection, Secret,
     TokenId, UnknownAgent,
@@ -138,6 +138,18 @@ impl Access {
     pub fn accounts_of<'a>(&'a self, provider: &str) -> impl Iterator<Item = &'a Account> {
         self.accounts()
             .filter(move |account| account.identity.as_ref().is_some_and(|it| *it.provider == *provider))
+    }
+
+    /// For a pipeline's account, the others whose conditions it meets too. A new rule gives a pipeline a new account, and must not
+    /// take its earlier tasks away.
+    pub fn included_accounts(&self, account: &Account) -> Vec<Arc<str>> {
+        let is_pipeline = |it: &&Identity| self.provider(&it.provider).is_some_and(|it| it.for_pipelines);
+        let Some(own) = account.identity.as_ref().filter(is_pipeline) else { return Vec::new() };
+        let is_included = |other: &&Account| {
+            other.name != account.name
+                && other.identity.as_ref().is_some_and(|it| it.matched.is_subset(&own.matched))
+        };
+        self.accounts_of(&own.provider).filter(is_included).map(|it| it.name.clone()).collect()
     }
 
     /// One of [`accounts_of`](Self::accounts_of).

@@ -1,10 +1,12 @@
 //! What somebody sees and may change, object by object.
 
+use std::sync::Arc;
+
 use super::{Action, Denied, Object, Permission, Policy, Subtree};
 use crate::container::UserNamespace;
 use crate::network::NamedNetwork;
 use crate::record::{Grant, Rights, Task, TaskSpec};
-use crate::{Caller, Framework, Resources, Role};
+use crate::{Caller, CallerKind, Framework, Resources, Role};
 
 /// Who asks, and with which rights. Whoever sees everything is asked nothing more.
 #[derive(Clone, Debug)]
@@ -12,6 +14,8 @@ pub struct Sight {
     caller: Caller,
     rights: Rights,
     sees_all: bool,
+    /// The other accounts whose frameworks count as the caller's own.
+    included: Vec<Arc<str>>,
 }
 
 impl Sight {
@@ -20,7 +24,19 @@ impl Sight {
         let sees = |action| rights.allow(action, Object::Cluster);
         let sees_all =
             rights == Rights::Master || [Action::ViewTasks, Action::ViewFrameworks].map(sees) == [true; 2];
-        Self { caller, rights, sees_all }
+        Self { caller, rights, sees_all, included: Vec::new() }
+    }
+
+    /// The same caller, to whom the frameworks of these accounts belong too. It cannot subscribe for them.
+    #[must_use]
+    pub fn including(self, accounts: Vec<Arc<str>>) -> Self {
+        Self { included: accounts, ..self }
+    }
+
+    fn owns(&self, framework: &Framework) -> bool {
+        let owner = &framework.owner;
+        owner.is(&self.caller)
+            || (owner.kind == CallerKind::Account && self.included.contains(&owner.principal))
     }
 
     /// The master itself, for its own timers and figures.
@@ -105,12 +121,12 @@ impl Sight {
 
     /// Whether this caller may know that a framework is in a role.
     pub fn sees_role(&self, role: &Role, framework: &Framework) -> bool {
-        self.sees(Action::ViewFrameworks, role, || framework.owner.is(&self.caller))
+        self.sees(Action::ViewFrameworks, role, || self.owns(framework))
     }
 
     /// Whether a task, or an executor, is there for this caller. `framework` finds its framework.
     pub fn sees_task<'a>(&self, task: &Task, framework: impl FnOnce() -> Option<&'a Framework>) -> bool {
-        self.sees(Action::ViewTasks, &task.role, || framework().is_some_and(|f| f.owner.is(&self.caller)))
+        self.sees(Action::ViewTasks, &task.role, || framework().is_some_and(|it| self.owns(it)))
     }
 
     /// Whether this caller may see a role's volumes and reservations.
@@ -134,7 +150,7 @@ impl Sight {
         task: &Task,
         framework: Option<&Framework>,
     ) -> Result<(), Denied> {
-        let own = framework.is_some_and(|framework| framework.owner.is(&self.caller));
+        let own = framework.is_some_and(|framework| self.owns(framework));
         let default = framework.map_or("", |framework| framework.info.user.as_str());
         let run_as =
             if action == Action::EnterTask { RunAs::of(&task.spec, default) } else { RunAs::default() };
@@ -165,7 +181,7 @@ impl Sight {
         framework: Option<&Framework>,
         user: &str,
     ) -> Result<(), Denied> {
-        let own = framework.is_some_and(|framework| framework.owner.is(&self.caller));
+        let own = framework.is_some_and(|framework| self.owns(framework));
         let of_task = RunAs::of(&task.spec, "");
         self.check_as(
             Action::EnterTask,
@@ -180,7 +196,7 @@ impl Sight {
     /// # Errors
     /// One of them is out of reach.
     pub fn check_framework(&self, action: Action, framework: &Framework) -> Result<(), Denied> {
-        self.check_roles(action, &framework.info.roles, framework.owner.is(&self.caller))
+        self.check_roles(action, &framework.info.roles, self.owns(framework))
     }
 
     /// Whether something may be done in all of these roles.
