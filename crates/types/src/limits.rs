@@ -152,6 +152,8 @@ pub const ACCOUNTS_MAX: usize = 10_000;
 pub const GRANTS_PER_ACCOUNT: usize = 100;
 /// Most tokens of one account. Those of browsers give way to new ones.
 pub const TOKENS_PER_ACCOUNT: usize = 100;
+/// Most sessions of a pipeline's account. Each job signs in, and few sign out.
+pub const SESSIONS_PER_PIPELINE: usize = 2_000;
 /// Most join tokens that still let nodes in.
 pub const JOIN_TOKENS_MAX: usize = 1_000;
 /// Join tokens that are remembered after their end, so that whoever uses one is told why it fails.

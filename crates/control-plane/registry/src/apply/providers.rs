@@ -8,7 +8,7 @@ use proffer_types::access::provider::{
 };
 use proffer_types::access::{Account, AccountToken, TokenId};
 use proffer_types::command::Rejection;
-use proffer_types::limits::{ACCOUNTS_MAX, TOKENS_PER_ACCOUNT};
+use proffer_types::limits::{ACCOUNTS_MAX, SESSIONS_PER_PIPELINE, TOKENS_PER_ACCOUNT};
 use proffer_types::maintenance::Moment;
 
 use super::Step;
@@ -115,6 +115,7 @@ impl Step<'_> {
         if !has_name || provider.issuer != issuer || provider.grants(&identity.matched).is_empty() {
             return Err(Rejection::AccessChanged);
         }
+        let sessions_max = if provider.for_pipelines { SESSIONS_PER_PIPELINE } else { TOKENS_PER_ACCOUNT };
         self.check_new_token(token.id)?;
         let now = self.moment();
         // A session whose lease has expired continues when its provider returns.
@@ -132,7 +133,7 @@ impl Step<'_> {
             self.remove_account(&oldest.ok_or(Rejection::TooManyAccounts)?.name.clone())?;
         }
         account.tokens.retain(lasts);
-        if account.tokens.len() >= TOKENS_PER_ACCOUNT {
+        if account.tokens.len() >= sessions_max {
             let oldest = account.tokens.remove(0).id;
             account.revision = self.index;
             self.tell_access(AccessChange::TokenRevoked { token: oldest, account: Some(name.clone()) });

@@ -6,7 +6,7 @@ use proffer_types::ClusterTime;
 use proffer_types::access::{Account, AccountToken, Node, NodeRole, Protection};
 use proffer_types::limits::{
     ACCOUNTS_MAX, ENDED_JOIN_TOKENS_MAX, GRANTS_PER_ACCOUNT, JOIN_TOKENS_MAX, NODES_MAX, SECRETS_BYTES_MAX,
-    SECRETS_MAX, TOKENS_PER_ACCOUNT,
+    SECRETS_MAX, SESSIONS_PER_PIPELINE, TOKENS_PER_ACCOUNT,
 };
 use proffer_types::team::shared;
 
@@ -68,7 +68,8 @@ impl Registry {
         let name = || account.name.to_string();
         let sorted = account.grants.windows(2).all(|two| two[0].key() < two[1].key());
         ensure("an account's grants are sorted", sorted, name)?;
-        let few = account.grants.len() <= GRANTS_PER_ACCOUNT && account.tokens.len() <= TOKENS_PER_ACCOUNT;
+        let tokens_max = if account.identity.is_some() { SESSIONS_PER_PIPELINE } else { TOKENS_PER_ACCOUNT };
+        let few = account.grants.len() <= GRANTS_PER_ACCOUNT && account.tokens.len() <= tokens_max;
         ensure("an account's grants and tokens are few", few, name)?;
         ensure("an account changes with an entry", account.revision <= self.meta.applied, name)?;
         for token in &account.tokens {

@@ -148,6 +148,26 @@ fn full_tables_give_up_what_is_oldest() {
     assert!(lab.registry.access().account("corp:0").is_none());
 }
 
+#[test]
+fn the_jobs_of_a_large_pipeline_keep_their_sessions() {
+    let mut lab = Lab::secured();
+    let ci =
+        Provider { name: "ci".into(), issuer: "first".into(), for_pipelines: true, ..Provider::default() };
+    assert!(lab.provides(ProviderOrder::Put(ci)) && lab.set_rule("ci", "eng", "operator:eng", true));
+    let jobs = Vec::from_iter((0..300).map(|_| lab.sign_in("ci", "shop", "1", &["eng"]).unwrap()));
+    assert!(jobs.iter().all(|token| lab.registry.access().account_of_token(*token).is_some()));
+}
+
+#[test]
+fn a_person_includes_no_other_account() {
+    let mut lab = Lab::with_engineers();
+    for name in ["ann", "bob"] {
+        lab.sign_in("corp", name, name, &["eng"]).unwrap();
+    }
+    let access = lab.registry.access();
+    assert_eq!(access.included_accounts(access.account("corp:ann").unwrap()), []);
+}
+
 /// What an administrator expects.
 #[derive(Default)]
 struct Model {
