@@ -1,7 +1,7 @@
 // Responses that must not sign anybody in.
 import assert from 'node:assert/strict';
-import { addProvider, approve, begin, dashboard, end, inDashboard, newPage, secret } from './browser.mjs';
-import { isRefused, json, run } from './cluster.mjs';
+import { addProvider, approve, begin, dashboard, end, inDashboard, inTerminal, newPage, secret } from './browser.mjs';
+import { isRefused, json, ok, run } from './cluster.mjs';
 import { newKey, now, token } from './tokens.mjs';
 
 const provider = await addProvider('oidc-provider');
@@ -67,4 +67,6 @@ assert.match(await (await begin('/ui', dashboard.replace('127.0.0.1', 'localhost
 const add = `auth provider add other --client-id other --issuer`;
 isRefused(await run('admin', `${add} ${provider.issuer.replace('localhost', '127.0.0.1')}`), /calls itself/);
 isRefused(await run('admin', `${add} http://id.example.com`), /https/);
+await ok('admin', `auth provider add corp --issuer ${provider.issuer} --client-id proffer --client-secret-file -`, 'a wrong secret');
+isRefused(await inTerminal('ann'), /invalid_client/);
 await end();

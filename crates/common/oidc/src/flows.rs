@@ -208,7 +208,7 @@ impl Client {
             .request_async(&self.issuer.http)
             .await
         {
-            Err(RequestTokenError::ServerResponse(_)) => Ok(None),
+            Err(RequestTokenError::ServerResponse(it)) if it.error().as_ref() != "invalid_client" => Ok(None),
             response => Ok(Some(DeviceRequest(response.map_err(failure)?))),
         }
     }
@@ -234,8 +234,9 @@ impl Client {
     /// Asks for somebody's current claims. A provider may have replaced `refresh` even if this fails.
     pub async fn refresh(&self, refresh: &mut String, subject: &str) -> Result<Claims, Error> {
         let (client, token) = (self.core(&*self.issuer.cached().await?)?, RefreshToken::new(refresh.clone()));
-        let tokens =
-            client.exchange_refresh_token(&token).request_async(&self.issuer.http).await.map_err(failure)?;
+        // The token may work only once, so giving up on a slow response would end the session.
+        let http = self.issuer.http.patient();
+        let tokens = client.exchange_refresh_token(&token).request_async(&http).await.map_err(failure)?;
         refresh.clone_from(tokens.refresh_token().unwrap_or(&token).secret());
         // The provider has vouched for the person, so a token that fails is its fault, or that of a clock.
         let proof = self.proof(&tokens, None, Some(subject)).await;

@@ -18,18 +18,27 @@ use tokio_rustls::TlsConnector;
 use crate::Error;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
+const LONG_TIMEOUT: Duration = Duration::from_secs(30);
 /// Three tokens with thousands of groups each.
 const BODY_BYTES_MAX: usize = 2 << 20;
 
 #[derive(Clone)]
-pub(crate) struct Http(TlsConnector);
+pub(crate) struct Http {
+    tls: TlsConnector,
+    timeout: Duration,
+}
 
 impl Http {
     /// Trusts the machine's CA certificates, and those in the PEM text `ca`.
     pub(crate) async fn new(ca: String) -> Result<Self, Error> {
         let tls = tokio::task::spawn_blocking(move || connector(&ca, "--ca")).await;
         let tls = tls.map_err(|error| Error::Provider(error.to_string()))?;
-        tls.map(Self).map_err(|error| Error::Provider(format!("{error:#}")))
+        tls.map(|tls| Self { tls, timeout: TIMEOUT }).map_err(|error| Error::Provider(format!("{error:#}")))
+    }
+
+    /// For a request that cannot be repeated, and that nobody waits for.
+    pub(crate) fn patient(&self) -> Self {
+        Self { timeout: LONG_TIMEOUT, ..self.clone() }
     }
 
     pub(crate) async fn get<T: DeserializeOwned>(&self, url: &str) -> Result<T, Error> {
@@ -60,7 +69,7 @@ impl Http {
         let socket = TcpStream::connect((&*host, url.port_or_known_default().unwrap_or(443))).await?;
         let stream: Box<dyn Stream> = match url.scheme() {
             "http" => Box::new(socket),
-            _ => match self.0.connect(ServerName::try_from(host)?, socket).await {
+            _ => match self.tls.connect(ServerName::try_from(host)?, socket).await {
                 Err(error) if is_unknown_issuer(&error) => {
                     return Err("its certificate is from an unknown CA: install ca-certificates on the masters, or add the \
                                 provider with --ca FILE"
@@ -92,8 +101,9 @@ impl<'c> AsyncHttpClient<'c> for Http {
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         let url = request.uri().to_string();
         Box::pin(async move {
-            let response = tokio::time::timeout(TIMEOUT, self.exchange(request)).await;
-            let response = response.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}").into()));
+            let response = tokio::time::timeout(self.timeout, self.exchange(request)).await;
+            let response =
+                response.unwrap_or_else(|_| Err(format!("no response within {:?}", self.timeout).into()));
             response.map_err(|error| Error::Provider(format!("cannot reach {url}: {error}")))
         })
     }
