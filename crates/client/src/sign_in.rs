@@ -23,7 +23,16 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// Why no TLS connection was made.
 pub async fn presented_pin(master: &str) -> Result<Pin, String> {
-    let client = Client::new(Trust::any());
+    connect(master, Trust::any()).await
+}
+
+/// Whether a client with this pin trusts a master. After a rotation, that holds for the previous pin until its CA is retired.
+pub async fn has_pin(master: &str, pin: Pin) -> bool {
+    connect(master, Trust::pin(pin)).await.is_ok()
+}
+
+async fn connect(master: &str, trust: Trust) -> Result<Pin, String> {
+    let client = Client::new(trust);
     let connected = async { client.connect(TcpStream::connect(master).await?).await };
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, connected).await.map_err(|_| "it does not respond")?;
     let seen = client.seen(&stream.map_err(|error| error.to_string())?).map_err(|why| why.to_string())?;

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use proffer_client::AdminClient;
 use proffer_client::sign_in::{self, BeginSignInRequest, BeginSignInResponse, FinishSignInRequest, Session};
 use proffer_identity::Pin;
@@ -64,7 +66,7 @@ fn stored_pin(masters: &[String]) -> Result<Option<Pin>, Failure> {
 /// Without a known pin, the first master that responds is trusted, as SSH trusts a new host.
 async fn pin(masters: &[String], known: Option<Pin>) -> Result<Pin, Failure> {
     if let Some(pin) = known {
-        return Ok(pin);
+        return check_pin(masters, pin).await.map(|()| pin);
     }
     let mut reasons = Vec::new();
     for master in masters {
@@ -83,6 +85,25 @@ async fn pin(masters: &[String], known: Option<Pin>) -> Result<Pin, Failure> {
         format!("cannot connect to a master with TLS ({})", reasons.join("; ")),
     )
     .next("check the address. A cluster that is not secured has no sign-in: omit --sso"))
+}
+
+/// Otherwise a replaced CA would look like a cluster that is down. If no master responds, the sign-in reports that.
+async fn check_pin(masters: &[String], pin: Pin) -> Result<(), Failure> {
+    let mut results = FuturesUnordered::from_iter(masters.iter().map(async |master| {
+        let presented = sign_in::presented_pin(master).await.ok()?;
+        Some((presented != pin && !sign_in::has_pin(master, pin).await).then_some((master, presented)))
+    }));
+    let mut outcome = Ok(());
+    while let Some(result) = results.next().await {
+        let Some(mismatch) = result else { continue };
+        let Some((master, presented)) = mismatch else { return Ok(()) };
+        let what = format!(
+            "{master} has the pin {presented}, not {pin}: the cluster's CA was replaced, or this is another cluster"
+        );
+        outcome = Err(Failure::new(Code::Denied, what)
+            .next("ask an administrator for the pin that `proffer auth provider list` shows, and pass it with --pin"));
+    }
+    outcome
 }
 
 async fn poll(client: &AdminClient, begun: BeginSignInResponse) -> Result<Session, Failure> {

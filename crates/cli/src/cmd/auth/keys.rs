@@ -64,8 +64,9 @@ pub(super) async fn retire(cluster: &Cluster, out: &Out) -> Result<(), Failure> 
             offline.join(" ")
         ));
     }
+    let pin = super::providers::new_pin(cluster).await;
     let ids: Vec<&str> = tokens.iter().map(|(id, _)| *id).collect();
-    out.said(&json!({ "retired": true, "tokens": ids, "agents": offline }), &lines.join("\n"))
+    out.said(&json!({ "retired": true, "tokens": ids, "agents": offline }), &(lines.join("\n") + &pin))
 }
 
 /// `proffer auth recovery-key`

@@ -82,13 +82,15 @@ pub(crate) async fn auth(cluster: &Cluster, verb: AuthVerb, out: &Out) -> Result
             }
             let sentence = format!(
                 "rotated the cluster key and the CA. Save the new key (`sudo proffer auth recovery-key`): new backups need it, \
-                 and older ones need the previous key. {AFTER_ROTATION}"
+                 and older ones need the previous key. {AFTER_ROTATION}{}",
+                providers::new_pin(cluster).await
             );
             out.said(&json!({ "rotated": true }), &sentence)?;
         }
         AuthVerb::RotateCa => {
             access::change(&cluster.admin, Order::RotateAuthority(RotateAuthority {})).await?;
-            out.said(&json!({ "rotated": true }), &format!("rotated the CA. {AFTER_ROTATION}"))?;
+            let sentence = format!("rotated the CA. {AFTER_ROTATION}{}", providers::new_pin(cluster).await);
+            out.said(&json!({ "rotated": true }), &sentence)?;
         }
         AuthVerb::RetireCa => keys::retire(cluster, out).await?,
         AuthVerb::RequireTls { force } => {
@@ -219,7 +221,7 @@ async fn revoke(cluster: &Cluster, which: &str, out: &Out) -> Result<(), Failure
     let left = match frameworks.as_slice() {
         [] => String::new(),
         list => format!(
-            "\nits frameworks are disconnected, but their tasks keep running: {}\n  \
+            "\nits frameworks are disconnected, and their tasks keep running until the failover timeout: {}\n  \
              to stop them: proffer framework teardown FRAMEWORK\n  \
              to hand them over: proffer framework give FRAMEWORK ACCOUNT",
             list.join(" ")

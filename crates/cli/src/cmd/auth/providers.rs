@@ -44,6 +44,18 @@ pub(super) async fn run(cluster: &Cluster, verb: ProviderVerb, out: &Out) -> Res
     }
 }
 
+/// A line for the commands that replace the CA; empty without providers.
+pub(super) async fn new_pin(cluster: &Cluster) -> String {
+    let line = async {
+        sign_in::list(&cluster.admin).await.ok()?.first()?;
+        let pin = tokens::pin(&access::get(&cluster.admin).await.ok()?).ok()?;
+        Some(format!(
+            "\nwithout the previous CA, pipelines and `proffer login --sso` need the new pin: --pin {pin}"
+        ))
+    };
+    line.await.unwrap_or_default()
+}
+
 fn read(path: Option<&Path>) -> Result<String, Failure> {
     let Some(path) = path else { return Ok(String::new()) };
     let failed = |why: String| Failure::new(Code::Usage, format!("cannot read {}: {why}", path.display()));
