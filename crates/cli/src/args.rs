@@ -149,6 +149,8 @@ pub(crate) enum Verb {
     ///
     /// Reads the token from standard input or a prompt. --master, `PROFFER_MASTER` and `PROFFER_TOKEN` override the context.
     Login(context::LoginArgs),
+    /// End the session that `login --sso` or `--id-token` has begun, and delete its context.
+    Logout,
     /// List, select and remove the clusters that you have logged in to.
     #[command(subcommand)]
     Context(context::ContextVerb),

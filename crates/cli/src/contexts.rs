@@ -18,6 +18,9 @@ pub(crate) struct Context {
     pub(crate) account: String,
     /// `None` for an insecure cluster.
     pub(crate) token: Option<String>,
+    /// The token is from an identity provider, so it ends soon, and is easy to replace.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_session: bool,
 }
 
 #[derive(Default, Serialize, Deserialize)]

@@ -63,6 +63,7 @@ async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
             | Verb::Reset(_)
             | Verb::Doctor(_)
             | Verb::Login(_)
+            | Verb::Logout
             | Verb::Context(_)
             | Verb::Version
             | Verb::Completions { .. }
@@ -78,7 +79,13 @@ async fn dispatch(cli: Cli, out: &Out) -> Result<u8, fail::Failure> {
     if let Some(root) = own {
         credentials::set(Some(root.credentials));
     }
-    let cluster = cmd::Cluster { context: context.map(|(name, _)| name), ..cmd::Cluster::new(masters, out) };
+    let has_session = context.as_ref().is_some_and(|(_, it)| it.is_session)
+        && contexts::variable(credentials::TOKEN_VARIABLE).is_none();
+    let cluster = cmd::Cluster {
+        context: context.map(|(name, _)| name),
+        has_session,
+        ..cmd::Cluster::new(masters, out)
+    };
     let (needs, user) = (cmd::auth::advice::needs(&cli.verb), cmd::auth::advice::user(&cli.verb));
     match Box::pin(execute(cli, cluster.clone(), out)).await {
         Err(failure) => Err(cmd::auth::advice::refine(&cluster, needs, user, failure).await),
@@ -98,6 +105,7 @@ async fn execute(cli: Cli, cluster: cmd::Cluster, out: &Out) -> Result<u8, fail:
             return cmd::dev::dev(args, out).await;
         }
         Verb::Login(args) => cmd::context::login(args, out).await?,
+        Verb::Logout => cmd::context::logout(out).await?,
         Verb::Context(verb) => cmd::context::context(verb, out)?,
         Verb::Whoami => cmd::context::whoami(&cluster, out).await?,
         Verb::Apply(args) => return Box::pin(cmd::service::apply::apply(&cluster, args, out)).await,

@@ -4,7 +4,7 @@ import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:https';
-import { audit, isRefused, json, masters, may, ok, run, until } from './cluster.mjs';
+import { audit, isRefused, json, masters, may, ok, run, start, until } from './cluster.mjs';
 import { newKey, now, token } from './tokens.mjs';
 
 const openssl = line => execFileSync('openssl', `req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256 ${line}`.split(' '), { stdio: 'pipe' });
@@ -57,6 +57,28 @@ for (const [cause, text] of [
 ]) isRefused(await login('wrong', text), cause);
 isRefused(await login('wrong', token(claims(), key), 'a'.repeat(26)), /CA|cluster/);
 
+console.log('A new rule takes no task away, and gives none to a run that meets fewer conditions.');
+await ok('admin', 'auth provider grant ci framework:ads --claim repository_id=4711');
+await signsIn('main');
+await ok('main', 'run -d --name preview --role ads --cpus 0.1 --mem 32MiB -- sleep 3600');
+await ok('admin', 'auth provider grant ci logs:ads --claim repository_id=4711 --claim event_name=push');
+await signsIn('push', { event_name: 'push' });
+await signsIn('branch', { ref: 'refs/heads/fix', event_name: 'push' });
+assert.equal((await run('branch', 'kill preview')).code, 4);
+await ok('push', 'kill preview');
+
+console.log("A task outlives the session of its `proffer run`, and signing in replaces no token.");
+const attached = start('push', 'run --name long --role ads --cpus 0.1 --mem 32MiB -- sleep 3600');
+const long = async () => (await json('admin', 'ps')).tasks.find(it => it.name === 'long' && it.state === 'RUNNING');
+const { framework_id } = await until('the task', long);
+const copy = readFileSync('push/.config/proffer/contexts.toml', 'utf8').match(/pft_\w+/)[0];
+await ok('push', 'logout');
+isRefused(await attached.ended, /keep running for up to 7d/);
+assert((await json('admin', `framework show ${framework_id}`)).failover_timeout_ms > 24 * 3600 * 1000 && await long());
+isRefused(await run('other', `login ${masters}`, copy), /not known/);
+isRefused(await run('team', 'logout'), /no session/);
+isRefused(await login('team', token(claims(), key)), /has a token, which would be lost/);
+
 const withdrawn = token(claims(), key);
 key = newKey();
 await ok('admin', `${add} --ca ca.pem --session 5s`);
@@ -64,4 +86,11 @@ await signsIn('brief');
 isRefused(await login('wrong', withdrawn), /ignature/);
 await until('the end of the session', async () => !await may('brief', 'task.view eng'));
 assert(await may('main', 'task.view eng'));
+
+console.log('A replaced CA is named, with its pin.');
+const newPin = (await ok('admin', 'auth rotate-ca')).match(/--pin (\w+)/)[1];
+await signsIn('before');
+await until('the end of the old CA', async () => (await run('admin', 'auth retire-ca')).code === 0);
+await until('the refusal', async () => (await login('after', token(claims(), key))).stderr.includes(`has the pin ${newPin}, not ${pin}`));
+assert.equal((await login('after', token(claims(), key), newPin)).code, 0);
 process.exit(0);

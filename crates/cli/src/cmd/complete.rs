@@ -228,6 +228,7 @@ fn known(place: &Place<'_>) -> Vec<(String, String)> {
 fn cluster(place: &Place<'_>) -> Cluster {
     Cluster {
         context: None,
+        has_session: false,
         masters: place.masters.clone(),
         admin: AdminClient::new(&place.masters).with_deadline(PATIENCE),
         quiet: true,

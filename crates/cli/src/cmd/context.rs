@@ -1,9 +1,12 @@
-//! `proffer login`, `proffer context` and `proffer whoami`
+//! `proffer login`, `proffer logout`, `proffer context` and `proffer whoami`
 
 use std::io::Read;
 
+use proffer_client::access::{self, Order, RevokeToken};
 use proffer_client::credentials::TOKEN_VARIABLE;
-use proffer_client::{AdminClient, access};
+use proffer_client::{AdminClient, Refused};
+use proffer_identity::token::Token;
+use proffer_types::ErrorReason;
 use serde::Serialize;
 use serde_json::json;
 
@@ -87,13 +90,23 @@ pub(crate) async fn login(args: LoginArgs, out: &Out) -> Result<(), Failure> {
         return Err(Failure::new(Code::Usage, "standard input has no identity token")
             .next("in GitHub Actions, the job needs `id-token: write`"));
     }
-    let mut until = String::new();
-    if args.sso || args.id_token {
+    let (mut until, is_session) = (String::new(), args.sso || args.id_token);
+    let name = args.name.clone().unwrap_or_else(|| args.address.0[0].clone());
+    // A token is shown only once, so the context may have its only copy.
+    if is_session
+        && Contexts::load()?.contexts.get(&name).is_some_and(|it| it.token.is_some() && !it.is_session)
+    {
+        return Err(Failure::new(
+            Code::Conflict,
+            format!("the context {} has a token, which would be lost", clean(&name)),
+        )
+        .next(format!("choose another --name, or run `proffer context remove {}`", clean(&name))));
+    }
+    if is_session {
         let session = Box::pin(super::sign_in::session(&args, token)).await?;
         (token, until) = (Some(session.token), format!(" for {}", age(now_ms(), session.until_ms + 30_000)));
     }
-    let mut context = Context { masters: args.address.0, account: String::new(), token };
-    let name = args.name.unwrap_or_else(|| context.masters[0].clone());
+    let mut context = Context { masters: args.address.0, account: String::new(), token, is_session };
     context.authenticate()?;
     let admin = AdminClient::new(&context.masters);
     context.account = identify(&admin).await?.0;
@@ -118,6 +131,43 @@ pub(crate) async fn login(args: LoginArgs, out: &Out) -> Result<(), Failure> {
     out.said(&row, &format!("logged in as {}{until}; using the context {}", row.account, clean(&row.name)))
 }
 
+pub(crate) async fn logout(out: &Out) -> Result<(), Failure> {
+    let all = Contexts::load()?;
+    let name = all.selected().ok_or_else(|| Failure::new(Code::NotFound, "you are not logged in"))?;
+    let stored = all.get(&name)?;
+    let Some(token) =
+        stored.token.as_deref().filter(|_| stored.is_session).and_then(|it| Token::parse(it).ok())
+    else {
+        return Err(Failure::new(Code::Conflict, format!("the context {} has no session", clean(&name)))
+            .next("`proffer context remove` deletes a context, and `proffer auth revoke` ends a token"));
+    };
+    stored.authenticate()?;
+    let order = Order::RevokeToken(RevokeToken { id: token.id().to_string() });
+    let is_unknown = |refused: &Refused| refused.reason == ErrorReason::UnknownToken.name();
+    match access::change(&AdminClient::new(&stored.masters), order).await {
+        Err(error) if error.refused().is_none() => return Err(error.into()),
+        // A session that its provider has not confirmed cannot authenticate, but could resume.
+        Err(error) if !error.refused().is_some_and(is_unknown) => {
+            warn(&format!("only this machine's copy of the session is deleted: {error}"));
+        }
+        _ => {}
+    }
+    remove(&name)?;
+    out.said(
+        &json!({"name": name, "removed": true}),
+        &format!("logged out; context {} removed", clean(&name)),
+    )
+}
+
+fn remove(name: &str) -> Result<(), Failure> {
+    Contexts::edit(|all| {
+        all.get(name)?;
+        all.contexts.remove(name);
+        all.current.take_if(|it| *it == name);
+        Ok(())
+    })
+}
+
 pub(crate) fn context(verb: ContextVerb, out: &Out) -> Result<(), Failure> {
     match verb {
         ContextVerb::List => {
@@ -139,12 +189,7 @@ pub(crate) fn context(verb: ContextVerb, out: &Out) -> Result<(), Failure> {
             out.said(&json!({"name": name, "current": true}), &format!("using the context {}", clean(&name)))
         }
         ContextVerb::Remove { name } => {
-            Contexts::edit(|all| {
-                all.get(&name)?;
-                all.contexts.remove(&name);
-                all.current.take_if(|it| *it == name);
-                Ok(())
-            })?;
+            remove(&name)?;
             out.said(&json!({"name": name, "removed": true}), &format!("context {} removed", clean(&name)))
         }
     }

@@ -62,11 +62,19 @@ pub(crate) struct Cluster {
     pub(crate) quiet: bool,
     /// The stored context that is in use.
     pub(crate) context: Option<String>,
+    /// Whether the credentials are a session from an identity provider.
+    pub(crate) has_session: bool,
 }
 
 impl Cluster {
     pub(crate) fn new(masters: Vec<String>, out: &Out) -> Self {
-        Self { admin: AdminClient::new(&masters), masters, quiet: out.is_quiet(), context: None }
+        Self {
+            admin: AdminClient::new(&masters),
+            masters,
+            quiet: out.is_quiet(),
+            context: None,
+            has_session: false,
+        }
     }
 
     /// The tag in this cluster's ids, known after the first answer.

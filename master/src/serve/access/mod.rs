@@ -12,7 +12,7 @@ use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::{Kind, Token};
 use proffer_registry::Registry;
 use proffer_types::access::Permission;
-use proffer_types::access::{AccessOrder, KeyId, NodeKind, NodeRole, Protection, Subtree};
+use proffer_types::access::{AccessOrder, KeyId, NodeKind, NodeRole, Protection, Subtree, TokenId};
 use proffer_types::call::Call;
 use proffer_types::command::{AdminId, Rejection};
 use proffer_types::event::Refused;
@@ -74,6 +74,14 @@ impl Access {
     async fn order(&self, sight: Sight, call: AdminId, order: AccessOrder) -> Result<u64, Status> {
         let reply = self.handle.call(sight, Call::ChangeAccess { call, order }).await;
         Ok(settle(reply.map_err(|refused| status::refused(&refused))?)?.index())
+    }
+
+    /// The caller's own session, if the order revokes it. Signing out needs no permission.
+    fn own_session(&self, connection: &Connection, order: Option<&Order>) -> Option<TokenId> {
+        let Some(Order::RevokeToken(pb::RevokeToken { id })) = order else { return None };
+        let (own, current) =
+            (connection.token().filter(|it| it.to_string() == *id)?, self.security.current());
+        current.known.access.account_of_token(own)?.1.session.is_some().then_some(own)
     }
 
     /// What a node that has joined is told.
@@ -207,7 +215,10 @@ impl AccessService for Access {
         if let Some((action, roles)) = request.order.as_ref().and_then(orders::scope) {
             may_change(&connection, action, &roles)?;
         }
-        may_change_some(&connection, is_secret)?;
+        let own_session = self.own_session(&connection, request.order.as_ref());
+        if own_session.is_none() {
+            may_change_some(&connection, is_secret)?;
+        }
         let call = from_proto::admin_call(request.call).map_err(|error| status::malformed(&error))?;
         let order = request.order.ok_or_else(|| invalid("order", "it is missing"))?;
         let needs_no_keys =
@@ -267,6 +278,9 @@ impl AccessService for Access {
                 let (sealed, sealed_with) =
                     self.keeper.seal(&role, &name, &secret.value).await.map_err(refused)?;
                 Some(orders::put_secret(role, name, &secret.value, sealed, sealed_with, now)?)
+            }
+            Order::RevokeToken(_) if own_session.is_some() => {
+                own_session.map(|token| AccessOrder::RevokeToken { token })
             }
             order => Some(orders::parse(&connection, registry, order, now)?),
         };

@@ -82,6 +82,7 @@ struct Run<'a> {
     role: proffer_types::Role,
     revocable: bool,
     detach: bool,
+    failover_timeout_ms: u64,
     /// Whether what is typed goes to the task.
     interactive: bool,
     out: &'a Out,
@@ -153,11 +154,16 @@ pub(super) async fn launch(
         )
         .next("omit --revocable"));
     }
-    let info = FrameworkInfo {
+    let mut info = FrameworkInfo {
         hostname: hostname(),
         revocable: args.revocable,
         ..request.framework(&name, &spec, args.detach)
     };
+    // A session can end at any time, and that must not cost the work. Nobody returns to a terminal's task.
+    if cluster.has_session && !interactive && !args.detach {
+        info.failover_timeout_ms = FrameworkInfo::default().failover_timeout_ms;
+    }
+    let failover_timeout_ms = info.failover_timeout_ms;
     let role = info.roles.first().cloned().unwrap_or_default();
     let plan = Plan::new(&name, args.array, has_tag(&spec))
         .with_retries(args.retries.unwrap_or(0))
@@ -200,6 +206,7 @@ pub(super) async fn launch(
         role,
         revocable: args.revocable,
         detach: args.detach,
+        failover_timeout_ms,
         interactive,
         out,
         printer,
@@ -282,7 +289,9 @@ impl Run<'_> {
         }
         self.pending.shutdown().await;
         let has_ports = self.ports > 0 || !self.spec.container.ports.is_empty();
-        let Run { cluster, printer, plan, stop, stopping_since, fatal, out, handle, .. } = self;
+        let Run {
+            cluster, printer, plan, stop, stopping_since, fatal, out, handle, failover_timeout_ms, ..
+        } = self;
         drop(printer);
         let enough = async {
             match stop {
@@ -291,12 +300,19 @@ impl Run<'_> {
             }
         };
         let stop = done.wait_unless(enough).await?.map_or(stop, Stop::Now);
+        let identity = handle.identity();
+        let framework = identity.framework.text(identity.cluster.tag());
+        if let Err(refusal @ Ended::Refused(_)) = ended {
+            return Err(Failure::from(refusal).next(format!(
+                "the tasks that have started keep running for up to {}: see `proffer ps` and `proffer logs`, or stop them with \
+                 `proffer framework teardown {framework}`",
+                text::age(0, failover_timeout_ms)
+            )));
+        }
         if let Some(failure) = fatal {
             return Err(failure);
         }
         ended.map_err(Failure::from)?;
-        let identity = handle.identity();
-        let framework = identity.framework.text(identity.cluster.tag());
         match stop {
             Stop::With(code) | Stop::Now(code) => Ok(code),
             Stop::No if detached => {
