@@ -324,6 +324,17 @@ impl<'a> Finder<'a> {
         Some(problem.because(&cause, &remedy).of(entry.role().as_str()).on(machine))
     }
 
+    pub(super) fn projects(&self) -> impl Iterator<Item = Problem> {
+        // A set's refusal can quote any of its roles.
+        self.view.projects.all().filter(|(_, it)| it.set.is_none()).filter_map(|(group, revision)| {
+            let (why, status) = (revision.interruption()?, &revision.status);
+            let title = format!("The project {group} is only partly deployed");
+            let cause = format!("Step {} of {} was refused: {why}", status.done + 1, status.steps);
+            let problem = Problem::new(kind::PROJECT_INCOMPLETE, group.as_str(), Severity::Warning, title);
+            Some(problem.because(&cause, "add the project again").of(group.top().name()))
+        })
+    }
+
     pub(super) fn certificates(&self) -> impl Iterator<Item = Problem> {
         self.view.edge.certificates().values().filter_map(|it| {
             let (name, is_automatic) = (&it.name, it.secret.is_none());

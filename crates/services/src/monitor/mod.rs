@@ -322,6 +322,7 @@ impl Monitor {
             pace.step().await;
         }
         found.extend(services.backups.problems(now));
+        found.extend(finder.projects());
         found.extend(finder.certificates().chain(finder.edge()).chain(self.failing_destinations()));
         found.extend(self.tracker.current().filter(|it| finder.is_absent_proxy(it)).cloned());
 

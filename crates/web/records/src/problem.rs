@@ -29,6 +29,7 @@ pub mod kind {
     pub const DAEMON_UNAVAILABLE: &str = "daemon_unavailable";
     pub const SERVICE_UNHEALTHY: &str = "service_unhealthy";
     pub const SERVICE_NOT_SPREAD: &str = "service_not_spread";
+    pub const PROJECT_INCOMPLETE: &str = "project_incomplete";
     pub const PACKAGE_UNHEALTHY: &str = "package_unhealthy";
     pub const JOB_FAILING: &str = "job_failing";
     pub const CERTIFICATE_INVALID: &str = "certificate_invalid";

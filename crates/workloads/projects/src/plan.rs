@@ -83,7 +83,7 @@ impl Step {
     /// What to record if the step is refused; `None` if it must be retried.
     pub fn refused(&self, why: String) -> Option<Fact> {
         let is_active = self.revision.status.is_active();
-        self.needs_grants().then_some(if is_active { Fact::Failed(why) } else { Fact::NotPruned(why) })
+        self.needs_grants().then_some(if is_active { Fact::Refused(why) } else { Fact::NotPruned(why) })
     }
 
     /// Suspends, resumes or removes the services that the action names.

@@ -43,6 +43,7 @@ pub struct Revision {
     /// Until it is known whether the revision works, and it has pruned.
     pub(crate) watch: Option<Watch>,
     pub(crate) has_worked: bool,
+    pub(crate) was_refused: bool,
     /// `None` for a project. Release 0.5 does not read the records of sets.
     pub set: Option<Arc<Set>>,
     /// The set that this project belongs to, until its turn has come.
@@ -94,6 +95,8 @@ pub enum Fact {
     Opened,
     Complete,
     Failed(String),
+    /// A step was refused, as when its author has lost a grant.
+    Refused(String),
     /// These suspended services need not be resumed.
     Released(Vec<PathId>),
     Published(String),
@@ -168,6 +171,11 @@ impl Revision {
         self.set.as_ref().map_or_else(|| sees(group.top().name()), |set| set.roles.iter().all(|it| sees(it)))
     }
 
+    /// Why a step was refused after others had been performed. No failing service or job shows that.
+    pub fn interruption(&self) -> Option<&str> {
+        self.status.error.as_deref().filter(|_| self.was_refused && self.status.done > 0)
+    }
+
     /// Whether it has yet to define or run this job.
     pub(crate) fn defines_job(&self, id: &str) -> bool {
         let restored = self.restores.iter().flat_map(|it| &it.jobs).map(|(job, _)| &job.id);
@@ -205,6 +213,10 @@ impl Revision {
             Fact::Failed(why) => {
                 (self.status.error, self.watch) = (Some(why), None);
                 self.status.to_prune.clear();
+            }
+            Fact::Refused(why) => {
+                self.was_refused = true;
+                self.record(Fact::Failed(why));
             }
             Fact::Published(name) => self.secrets.record_published(&name),
             Fact::Settled(name) => _ = self.secrets.displaced.remove(&name),

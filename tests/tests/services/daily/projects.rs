@@ -151,6 +151,11 @@ async fn ci_stores_only_its_projects_secrets_and_only_while_it_has_its_grant() {
     desk.ok(&format!("PROFFER_CONTEXT=admin proffer auth withdraw ci framework:eng; {}", open_gate(0))).await;
     desk.until(STORED, "key1").await;
     assert_eq!(desk.ok(STATE).await, "1 key1 motto1\n");
+    let incomplete = "proffer problems -o json | grep -c project_incomplete || true";
+    desk.until(incomplete, "1").await;
+    desk.release("3", "true", "");
+    desk.ok(ADD).await;
+    desk.until(incomplete, "0").await;
 }
 
 #[tokio::test]

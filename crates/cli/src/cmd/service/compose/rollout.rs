@@ -17,7 +17,8 @@ use crate::render::text::clean;
 use crate::render::{tell, warn};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const CONTINUES: &str = "the cluster deploys the rest of the project if this step succeeds";
+const CONTINUES: &str =
+    "the cluster deploys the rest of the project if this step succeeds and your account keeps its grants";
 
 pub(in crate::cmd::service) struct Follower<'a> {
     cluster: &'a Cluster,
