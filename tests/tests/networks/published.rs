@@ -5,7 +5,8 @@ use std::io::{Read, Write};
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::path::Path;
 
-use proffer_tests::cluster::{Cluster, Ran, until_true};
+use nix::sys::signal::Signal;
+use proffer_tests::cluster::{Cluster, Ran, until, until_true};
 
 use super::compose::prepare_with_image;
 use super::site::{Host, SILENCE, cli, marker, on_node};
@@ -200,13 +201,25 @@ async fn the_edge_proxy_leaves_host_ports_while_the_network_is_encrypted() {
         assert!((0..100).any(|_| is_echoed()), "no datagram returns");
     };
     edge.connect(public).await;
-    for (setting, is_readable) in [("false", true), ("true", false), ("false", true)] {
-        good(cli(cluster, &format!("cluster set network-encryption {setting}")).await);
-        for visit in [&over_tcp as &dyn Fn(), &over_udp] {
-            let is_seen = || cluster.net().count_on_the_wire(TEXT, visit) > 0;
-            until_true(&format!("the proxy follows {setting}"), LIMIT, || is_seen() == is_readable).await;
-        }
-    }
+    let readable =
+        || [&over_tcp as &dyn Fn(), &over_udp].map(|it| cluster.net().count_on_the_wire(TEXT, it) > 0);
+    assert_eq!(readable(), [true; 2]);
+    good(cli(cluster, "cluster set network-encryption true").await);
+    assert_eq!(readable(), [false; 2]);
+    good(cli(cluster, "cluster set network-encryption false").await);
+    until_true("the proxy returns to the host ports", LIMIT, || readable() == [true; 2]).await;
+
+    // Without new routes the proxy stays there, and that is reported.
+    cluster.services[0].signal(Signal::SIGSTOP);
+    let waiting = cli(cluster, "cluster set network-encryption true").await;
+    assert!(waiting.code == Some(1) && waiting.stderr.contains("in cleartext"), "{waiting:?}");
+    assert_eq!(readable(), [true; 2]);
+    cluster.services[0].signal(Signal::SIGCONT);
+    until("the confirmation", LIMIT, async || {
+        (cli(cluster, "cluster set network-encryption true").await.code == Some(0)).then_some(())
+    })
+    .await;
+    assert_eq!(readable(), [false; 2]);
     ran_on();
 }
 

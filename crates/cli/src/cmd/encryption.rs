@@ -27,7 +27,7 @@ pub(super) async fn setting(cluster: &Cluster) -> Result<Option<ClusterSetting>,
 /// Waits until the state is `wanted`. Success must not be reported earlier, because scripts would then rely on it.
 pub(super) async fn follow(cluster: &Cluster, wanted: State, out: &Out) -> Result<ClusterSetting, Failure> {
     let (began, mut has_told) = (Instant::now(), out.is_quiet());
-    let mut was_known = None;
+    let (mut was_known, mut reached) = (None, None);
     loop {
         let unknown = || Failure::new(Code::Failed, "the masters do not know the setting network-encryption");
         let setting = setting(cluster).await?.ok_or_else(unknown)?;
@@ -35,13 +35,16 @@ pub(super) async fn follow(cluster: &Cluster, wanted: State, out: &Out) -> Resul
             let what = format!("another request has changed network-encryption to {}", clean(&setting.value));
             return Err(Failure::new(Code::Conflict, what));
         }
-        if setting.state.as_deref() == Some(wanted.name()) {
+        let is_reached = setting.state.as_deref() == Some(wanted.name());
+        if is_reached && setting.warning.is_none() {
             return Ok(setting);
         }
+        // The edge proxy follows the agents within seconds.
+        let edge_may_follow = is_reached && reached.get_or_insert_with(Instant::now).elapsed() < GRACE;
         let late = (began.elapsed() > LIMIT).then(|| "some agents have not confirmed the change".to_owned());
         let may_be_old =
             *was_known.get_or_insert_with(|| setting.warning.is_some()) && began.elapsed() < GRACE;
-        if let Some(why) = setting.warning.filter(|_| !may_be_old).or(late) {
+        if let Some(why) = setting.warning.filter(|_| !may_be_old && !edge_may_follow).or(late) {
             return Err(Failure::new(Code::Failed, clean(&why))
                 .next("the change completes by itself once this is repaired; `proffer status` shows it"));
         }

@@ -113,6 +113,8 @@ pub(crate) struct Edge {
     arriving: BTreeMap<String, Generation>,
     /// The ports of the routes, and the first table that had them.
     ports_since: (Vec<(u16, bool)>, Generation),
+    /// While networks are encrypted, the first table that uses none of their host ports.
+    encrypted_since: Option<Generation>,
     routers: BTreeMap<AgentId, Router>,
     attempts: BTreeMap<AgentId, Attempts>,
     /// The services whose new instances wait for promotion.
@@ -146,6 +148,7 @@ impl Edge {
             has_new_inputs: false,
             certified: None,
             arriving: BTreeMap::new(),
+            encrypted_since: None,
             ports_since: Default::default(),
             table,
             routers,
@@ -492,6 +495,8 @@ impl Edge {
             }
             self.table.routes = routes;
         }
+        let is_encrypted = self.inputs.as_ref().is_some_and(|it| it.unencrypted_networks.is_some());
+        self.encrypted_since = is_encrypted.then(|| self.encrypted_since.unwrap_or(self.table.generation));
         let confirmed = Vec::from_iter(self.routers.values().map(Router::confirmed));
         self.quarantine.update(targets, self.table.generation, &confirmed);
         let is_leaving = |id| actual.instance(id).is_some_and(|instance| instance.route == Route::Leaving);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use proffer_client::RefusedKind;
+use proffer_records::EDGE_ENCRYPTED_KEY;
 use proffer_types::acme::{Domains, directory_url};
 use proffer_types::network::encryption::State;
 use proffer_types::settings::{IMPORT_PREFIX, Name, Setting, format_networks, parse_networks};
@@ -106,6 +107,8 @@ pub(crate) struct Reader {
     warned: BTreeSet<Name>,
     secrets: GetCertificatesRequest,
     inputs: Inputs,
+    /// Whether [`EDGE_ENCRYPTED_KEY`] is stored, once that is known.
+    is_confirmed: Option<bool>,
 }
 
 impl Reader {
@@ -114,8 +117,15 @@ impl Reader {
             config.certificate.as_ref().map(|(role, name)| (Name::EdgeCertificate, format!("{role}/{name}")));
         let proxies =
             config.trusted_proxies.as_deref().map(|all| (Name::EdgeTrustedProxies, format_networks(all)));
-        let (warned, secrets, inputs) = Default::default();
-        Self { term, configured: certificate.into_iter().chain(proxies).collect(), warned, secrets, inputs }
+        let (warned, secrets, inputs, is_confirmed) = Default::default();
+        Self {
+            term,
+            configured: certificate.into_iter().chain(proxies).collect(),
+            warned,
+            secrets,
+            inputs,
+            is_confirmed,
+        }
     }
 
     /// `secrets` are those that routes name. Returns `None` if the leader is too old to have settings.
@@ -132,6 +142,8 @@ impl Reader {
                 let all = self.term.admin.networks().await?.into_iter();
                 Some(all.filter(|it| !it.cni_config.is_empty()).map(|it| it.name).collect())
             } else {
+                // Before any proxy returns to a host port.
+                self.confirm_encryption(false).await?;
                 None
             };
         for row in listed {
@@ -174,6 +186,20 @@ impl Reader {
         secrets.extend(self.inputs.options.default_certificate.clone());
         self.read_secrets(&secrets).await?;
         Ok(Some(self.inputs.clone()))
+    }
+
+    /// Tells the masters whether the proxies use the encryption.
+    async fn confirm_encryption(&mut self, is_used: bool) -> anyhow::Result<()> {
+        // It stays unknown if the write fails.
+        let stored = match self.is_confirmed.take() {
+            Some(known) => known,
+            None => !self.term.store.get_plain(EDGE_ENCRYPTED_KEY).await?.is_empty(),
+        };
+        if stored != is_used {
+            self.term.store.put_plain(vec![(EDGE_ENCRYPTED_KEY.into(), is_used.then(|| vec![1]))]).await?;
+        }
+        self.is_confirmed = Some(is_used);
+        Ok(())
     }
 
     async fn import(&mut self, name: Name, mut setting: Setting) -> Setting {
@@ -239,6 +265,10 @@ impl Reader {
             drop(tokio::time::timeout(PERIOD, views.wait_for(is_news)).await);
             claims = views.borrow().edge.routes.claims.len();
             secrets = views.borrow().edge.secrets().cloned().collect();
+            let is_encrypted = views.borrow().edge.is_encrypted && self.inputs.unencrypted_networks.is_some();
+            if is_encrypted && let Err(error) = self.confirm_encryption(true).await {
+                debug!(%error, "cannot confirm the encryption; trying again later");
+            }
             match self.read(secrets.clone()).await {
                 Ok(Some(inputs)) if reported.as_ref() != Some(&inputs) => {
                     self.term.report(Outcome::EdgeInputs(Box::new(reported.insert(inputs).clone())))

@@ -50,6 +50,8 @@ pub struct EdgeStatus {
     pub(super) sites: Vec<Site>,
     pub(super) inputs: Arc<super::settings::Inputs>,
     pub(super) has_inputs: bool,
+    /// Whether all proxies have left the host ports of encrypted networks.
+    pub(super) is_encrypted: bool,
     pub(super) automatic: crate::acme::Automatic,
     pub(super) arriving: BTreeSet<String>,
     /// Derived when it is first read, because most views never are.
@@ -107,6 +109,9 @@ impl Edge {
             sites: sites.collect(),
             inputs: self.inputs.clone().unwrap_or_default(),
             has_inputs: self.inputs.is_some(),
+            is_encrypted: self.encrypted_since.is_some_and(|since| {
+                self.routers.values().all(|router| !router.may_serve() || router.confirmed() >= since)
+            }),
             automatic: self.automatic.clone(),
             arriving: self.arriving.keys().cloned().collect(),
             certificates: OnceLock::new(),

@@ -1,7 +1,9 @@
 //! What keeps the overlay's encryption from working, or a change of it from completing.
 
+use proffer_records::EDGE_ENCRYPTED_KEY;
 use proffer_types::agent::Contact;
 use proffer_types::features::NETWORK_ENCRYPTION;
+use proffer_types::framework::SERVICES_NAME;
 use proffer_types::network::encryption::{self, CLEARTEXT, Encryption, State};
 use proffer_types::network::{NamedNetwork, TUNNEL_PORT};
 use proffer_types::{Action, Agent, Object};
@@ -10,6 +12,8 @@ use crate::Seen;
 
 /// The obstacles that a warning spells out.
 const OBSTACLES_MAX: usize = 3;
+const EDGE_WAITS: &str = "The edge proxy still reaches published ports in cleartext. It needs new routes from proffer-services: check \
+                          that this daemon and the proxies' agents run";
 
 /// A fault of an agent, or of its path to another one.
 pub struct Obstacle<'a> {
@@ -59,7 +63,7 @@ impl Seen {
         self.sight().check(Action::ViewAgents, Object::Any).ok()?;
         let all = self.encryption_obstacles();
         let mut text = match self.encryption().state() {
-            _ if all.is_empty() => return None,
+            _ if all.is_empty() => return self.edge_uses_host_ports().then(|| EDGE_WAITS.into()),
             State::Rotating => "The replacement of keys waits, and traffic stays encrypted",
             State::SwitchingOn => "Encryption waits, and traffic continues in cleartext",
             _ => "Encryption is off, except to agents that have not confirmed that",
@@ -74,6 +78,16 @@ impl Seen {
             text += &format!(". `proffer network check` lists {} more", all.len() - shown.len());
         }
         Some(text)
+    }
+
+    /// Whether the edge proxies may still bypass the encryption. They get their routes from `proffer-services`.
+    fn edge_uses_host_ports(&self) -> bool {
+        let Some(services) = self.registry.name_owner(SERVICES_NAME) else { return false };
+        let tasks = || self.registry.launches_of_framework(services).filter(|it| !it.is_terminal());
+        matches!(self.encryption().state(), State::On | State::Rotating)
+            && self.registry.store(services).get(EDGE_ENCRYPTED_KEY).is_none()
+            && tasks().any(|it| it.task_id.as_str().starts_with("proffer-edge."))
+            && tasks().any(|it| it.network().is_some() && !it.spec.container.ports.is_empty())
     }
 
     /// What stops an agent's encrypted traffic now.

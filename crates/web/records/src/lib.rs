@@ -47,7 +47,7 @@ pub use node::{Agent, Drain, Window};
 pub use reason::{meaning, outcome};
 pub use role::{Limits, Role, RoleAmounts};
 pub use scaling::{Machine, Scaling};
-pub use setting::ClusterSetting;
+pub use setting::{ClusterSetting, EDGE_ENCRYPTED_KEY};
 pub use task::{CheckResult, Executor, PublishedPort, Task};
 pub use usage::{NodeUsage, TaskUsage, Usage};
 pub use volume::{Loss, Reservation, Volume, VolumeUser, affected};

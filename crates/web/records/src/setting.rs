@@ -21,6 +21,9 @@ pub struct ClusterSetting {
     pub state: Option<String>,
 }
 
+/// `proffer-services` stores this key once no edge proxy reaches an encrypted network through a host port.
+pub const EDGE_ENCRYPTED_KEY: &str = "edge-encrypted";
+
 impl From<pb::ClusterSetting> for ClusterSetting {
     fn from(given: pb::ClusterSetting) -> Self {
         let (value, source, ignored) = match (given.set, given.imported) {
