@@ -3,11 +3,12 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsRawFd;
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use nix::sched::{CloneFlags, setns};
+use nix::sched::{CloneFlags, setns, unshare};
 use proffer_tests::cluster::{Cluster, Options, Ran, is_root, until, until_true};
 use serde_json::Value;
 
@@ -83,6 +84,24 @@ impl Host {
     pub(super) fn node(cluster: &Cluster, agent: usize) -> Self {
         let address = cluster.agents[agent].address.parse::<SocketAddr>().expect("an address").ip();
         Self { namespace: File::open(node_path(cluster, agent)).expect("its namespace"), address }
+    }
+
+    /// A namespace that the node routes to through a veth pair, without any rules. `subnet` is the first three octets.
+    pub(super) fn by_hand(cluster: &Cluster, agent: usize, subnet: &str) -> Self {
+        let create = || {
+            unshare(CloneFlags::CLONE_NEWNET).expect("root may");
+            File::open("/proc/thread-self/ns/net").expect("its namespace")
+        };
+        let namespace = std::thread::spawn(create).join().expect("no panic");
+        let path = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
+        let script = format!(
+            "echo 1 > /proc/sys/net/ipv4/ip_forward
+             ip link add pair mtu 1440 up type veth peer name eth0 mtu 1440 netns {path}
+             ip address add {subnet}.1/24 dev pair
+             nsenter --net={path} sh -ec 'ip address add {subnet}.2/24 dev eth0; ip link set eth0 up; ip route add default via {subnet}.1'"
+        );
+        on_node(cluster, agent, &script);
+        Self { namespace, address: format!("{subnet}.2").parse().expect("an address") }
     }
 
     /// Runs a task with this name and these flags.

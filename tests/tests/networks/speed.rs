@@ -106,14 +106,24 @@ async fn encrypted_throughput() {
         let script = format!(
             "ip link add {name} type wireguard || wireguard-go {name} >/dev/null 2>&1
              wg set {name} private-key {dir}/key{agent} listen-port 51820 \\
-                peer $(wg pubkey <{dir}/key{other}) endpoint {address}:51820 allowed-ips 10.99.0.{other}
-             ip address add 10.99.0.{agent}/24 dev {name}; ip link set {name} mtu 1440 up"
+                peer $(wg pubkey <{dir}/key{other}) endpoint {address}:51820 allowed-ips 10.99.0.{other},10.99.{other}.0/24
+             ip address add 10.99.0.{agent}/24 dev {name}; ip link set {name} mtu 1440 up
+             ip route add 10.99.{other}.0/24 dev {name}"
         );
         on_node(&cluster, agent, &script);
     }
     nodes[0].connect(SocketAddr::new([10, 99, 0, 3].into(), nodes[1].serve(80).port())).await;
-    let by_hand = || throughput(&nodes[0], &nodes[1], [10, 99, 0, 3].into());
-    let round = |_| (throughput(&tasks[0], &tasks[1], tasks[1].address), by_hand());
-    report("encrypted_tcp", "Gbit/s", (0..ROUNDS * 2).map(round).collect());
+    let containers = [2, 3].map(|agent| Host::by_hand(&cluster, agent, &format!("10.99.{agent}")));
+    let round = |_| {
+        [
+            throughput(&tasks[0], &tasks[1], tasks[1].address),
+            throughput(&containers[0], &containers[1], containers[1].address),
+            throughput(&nodes[0], &nodes[1], [10, 99, 0, 3].into()),
+        ]
+    };
+    let rounds = Vec::from_iter((0..ROUNDS * 2).map(round));
+    for (name, baseline) in [("encrypted_tcp_to_containers", 1), ("encrypted_tcp_to_nodes", 2)] {
+        report(name, "Gbit/s", rounds.iter().map(|it| (it[0], it[baseline])).collect());
+    }
     (2..4).for_each(|agent| drop(on_node(&cluster, agent, &format!("ip link delete {}", name(agent)))));
 }
