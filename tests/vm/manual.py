@@ -17,9 +17,10 @@ def blocks(language: str) -> str:
 def firewall() -> str:
     """Drops whatever the page does not list, except the test's shell. The set `unlisted` records what other machines tried."""
     rules = []
-    for protocols, ports, sources in re.findall(r"^\| ((?:TCP|UDP).*?) \| (.*?) \| (.*?) \|", PAGE, re.M):
+    for protocols, ports, sources in re.findall(r"^\| ((?:TCP|UDP|ICMP).*?) \| (.*?) \| (.*?) \|", PAGE, re.M):
         addresses = ", ".join(SOURCES[source] for source in sources.split(", "))
-        rules.append(f"ip saddr {{ {addresses} }} meta l4proto {{ {protocols.lower()} }} th dport {{ {ports} }} accept")
+        by_port = f"meta l4proto {{ {protocols.lower()} }} th dport {{ {ports} }}"
+        rules.append(f"ip saddr {{ {addresses} }} {'icmp type echo-request' if protocols == 'ICMP' else by_port} accept")
     return f"""flush ruleset
 table inet filter {{
     set unlisted {{ type inet_proto . inet_service; flags dynamic; }}

@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
+import encryption
 import events
 import manual
 from machine import ADDRESSES, SHELL_PORT, Debian, Failed, Machine, check, cut_power, enter_private_network, local, until
@@ -20,7 +21,7 @@ from workload import Site, visit, web_service
 from workstation import BUSYBOX, FILES, serve_downloads
 
 # The upgrade is first, so that the others test the new version.
-EVENTS = ["upgrade", "reboot", "late_disk", "full_disk", "power_cut"]
+EVENTS = ["upgrade", "reboot", "late_disk", "full_disk", "power_cut", "encryption"]
 PRECONDITIONS = """systemctl is-system-running --wait || { systemctl --failed; false; }
 grep -q '^13' /etc/debian_version
 test -e /sys/fs/cgroup/cgroup.controllers
@@ -75,6 +76,8 @@ def three_machines(machines: dict[str, Machine], args: argparse.Namespace, dir: 
         if name == "upgrade":
             local("dpkg-deb", "--extract", deb, dir / "client")
             steps = events.upgrade(site, events.INSTALL if args.earlier else apt_install(deb.name))
+        elif name == "encryption":
+            steps = encryption.steps(site)
         else:
             steps = getattr(events, name)(site)
         for step in steps:

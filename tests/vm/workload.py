@@ -12,6 +12,8 @@ from workstation import BUSYBOX, LEDGER, POSTGRES, Ledger
 # With two instances on three machines, some edge proxy has to cross the firewall for each.
 NETWORKS = {"shop": {"mode": "container", "name": "shop"}, "bridge": {"mode": "container/bridge"}}
 VIP = "bridge.marathon.l4lb.thisdcos.directory"
+# Enough for many full-size packets.
+LARGE_LINES = 20_000
 # psql prints a row once it is committed.
 WRITER = rf"""while sleep 2; do
     echo "insert into rows default values returning 'row ' || id \watch 1" | psql -XAtq "$URL?connect_timeout=20" >{LEDGER}
@@ -21,8 +23,9 @@ TASK = ["bash", "-ec", f"echo start $LAUNCH/${{PROFFER_ATTEMPT:-1}} >{LEDGER}; s
 
 
 def web_service(name: str, network: str, instances: int) -> str:
-    """Responds to NAME.example.com with NAME."""
-    server = f"echo {name} >/dev/shm/index.html; exec /busybox httpd -f -p 8080 -h /dev/shm"
+    """Responds to NAME.example.com with NAME, and at /large with many lines of it."""
+    pages = f"echo {name} >/dev/shm/index.html; /busybox yes {name} | /busybox head -n {LARGE_LINES} >/dev/shm/large"
+    server = f"{pages}; exec /busybox httpd -f -p 8080 -h /dev/shm"
     port = {"containerPort": 8080, "labels": {"VIP_0": f"/{name}:80"} if network == "bridge" else {}}
     app = {
         "id": f"eng/{name}",
@@ -40,11 +43,12 @@ def web_service(name: str, network: str, instances: int) -> str:
     return json.dumps(app)
 
 
-def visit(machine: Machine, name: str, certificate: Path | None = None) -> None:
+def visit(machine: Machine, name: str, certificate: Path | None = None, is_large: bool = False) -> None:
     flags = ["--noproxy", "*", "--interface", VISITOR, "--connect-to", f"::{machine.address}:"]
-    url = ["--cacert", certificate, f"https://{name}.example.com/"] if certificate else [f"http://{name}.example.com/"]
+    place, lines = (f"{name}.example.com/large", LARGE_LINES) if is_large else (f"{name}.example.com/", 1)
+    url = ["--cacert", certificate, f"https://{place}"] if certificate else [f"http://{place}"]
     page = local("curl", "-sSf", "--max-time", 20, *flags, *url)
-    check(page == f"{name}\n", f"{machine.name} served {page!r} for {name}")
+    check(page == f"{name}\n" * lines, f"{machine.name} served {page[:200]!r} for {place}")
 
 
 class Site:

@@ -24,7 +24,7 @@ pub(crate) struct Args {
     #[arg(long, default_value_t = 0)]
     churn: u32,
     /// Run only the rounds of these kinds, separated by commas: `partition`, `power_cut`, `shutdown`, `full_disk` and so on.
-    /// With --vm: `upgrade`, `reboot`, `late_disk`, `full_disk` and `power_cut`.
+    /// With --vm: `upgrade`, `reboot`, `late_disk`, `full_disk`, `power_cut` and `encryption`.
     #[arg(long, value_name = "KIND")]
     only: Option<String>,
     /// Add a PostgreSQL pair, and inject faults on its machines instead. Needs `psql`.
