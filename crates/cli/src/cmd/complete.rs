@@ -405,7 +405,7 @@ mod tests {
         assert_eq!(complete("task e"), ["exec", "explain"]);
         assert_eq!(
             (complete("lo"), complete("logs --ta")),
-            (vec!["login".into(), "logs".into()], vec!["--tail".into()])
+            (vec!["login".into(), "logout".into(), "logs".into()], vec!["--tail".into()])
         );
         assert_eq!(complete("task logs --fol"), ["--follow"]);
         assert_eq!(complete("task logs --stream st"), ["stderr", "stdout"]);
