@@ -9,7 +9,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 use nix::sys::socket::{
     self, AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, setsockopt,
-    sockopt::SndBufForce,
+    sockopt::{RcvBufForce, SndBufForce},
 };
 
 const HEADER: usize = 16;
@@ -29,13 +29,17 @@ const DUMP: u16 = libc::NLM_F_DUMP as u16;
 /// `NLM_F_DUMP_INTR`: something changed while the kernel listed it, so that an entry may be missing.
 const INTERRUPTED: u16 = 0x10;
 const DUMP_ATTEMPTS: u32 = 20;
-/// Reads of notifications in a row, so that a stream of changes cannot delay the reaction indefinitely.
-const DRAIN_MAX: u32 = 1_000;
+/// Reads of notifications in a row, so that a stream of changes cannot delay the reaction indefinitely. It
+/// suffices for a full queue, in which each takes more than 512 bytes.
+const DRAIN_MAX: usize = 2 * NOTIFICATION_BYTES / 512;
 
 /// A dump's answers come in pieces of at most this size, and single answers are smaller.
 const RECEIVE_BYTES: usize = 64 * 1024;
 /// A set-up with ten thousand mapped ports is one message of 1 MiB. The kernel charges it to the sender's buffer.
 const SEND_BYTES: usize = 16 << 20;
+/// Room for the notifications of the largest table. After an overflow the tables are written again, which must not cause
+/// the next one. The kernel doubles this limit, and allocates only what is queued.
+const NOTIFICATION_BYTES: usize = 4 * SEND_BYTES;
 
 /// Messages for one send.
 #[derive(Default)]
@@ -194,6 +198,7 @@ impl Socket {
 
     /// Subscribes to the notifications of multicast groups, numbered from 1 to 32. The socket is then used for nothing else.
     pub(crate) fn subscribe(&self, groups: &[u32]) -> io::Result<()> {
+        setsockopt(&self.fd, RcvBufForce, &NOTIFICATION_BYTES)?;
         let mask = groups.iter().fold(0, |mask, group| mask | 1 << (group - 1));
         Ok(socket::bind(self.fd.as_raw_fd(), &NetlinkAddr::new(0, mask))?)
     }

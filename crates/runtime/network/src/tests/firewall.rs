@@ -217,3 +217,34 @@ fn a_firewall_is_reported_before_the_first_container_and_withdrawn() {
         assert_eq!(reports.recv_timeout(LIMIT).unwrap(), []);
     });
 }
+
+/// The kernel gives each new table the next handle.
+fn tables_with_handles() -> String {
+    let output = Command::new("sh").args(["-c", "nft --handle list ruleset | grep ^table"]).output().unwrap();
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn writing_a_large_table_does_not_cause_another_write() {
+    alone!(|| {
+        if lacks("nft") {
+            return;
+        }
+        let directory = tempfile::tempdir().unwrap();
+        let maker = Arc::new(Maker::open(options(&directory)).unwrap());
+        let ports = Vec::from_iter((20_000..26_000).map(|port| tcp(port, port)));
+        let _made =
+            Vec::from_iter((1..).zip(ports.chunks(100)).map(|(key, own)| maker.make(key, own).unwrap()));
+        let _watch = maker.watch().unwrap();
+        let start = Instant::now();
+        loop {
+            let before = tables_with_handles();
+            // Longer than any pause of the watch.
+            std::thread::sleep(Duration::from_secs(3));
+            if tables_with_handles() == before {
+                break;
+            }
+            assert!(start.elapsed() < LIMIT, "it still rewrites {before}");
+        }
+    });
+}
