@@ -33,16 +33,22 @@ pub(super) async fn watch(mut installed: watch::Receiver<Installed>, discovery: 
         };
         next = agents.last().map_or(0, |last| last + 1);
         let Ok(responses) = tokio::task::spawn_blocking(move || respond(&addresses)).await else { return };
+        let mut has_first_miss = false;
         for (agent, has_responded) in agents.into_iter().zip(responses.unwrap_or_default()) {
             if has_responded || misses.contains_key(&agent) {
                 let count = misses.entry(agent).or_default();
                 *count = next_count(*count, has_responded, discovery.is_current());
+                has_first_miss |= *count == 1;
             }
         }
         discovery.set_lost(
             misses.iter().filter(|(_, count)| **count >= MISSES).map(|(agent, _)| *agent).collect(),
         );
-        tokio::time::sleep(PAUSE).await;
+        // Requests to a node that is down fail until it is lost, so the round that confirms a miss follows at once.
+        let is_one_round = misses.len() <= PEERS_PER_ROUND;
+        if !(is_one_round && has_first_miss) {
+            tokio::time::sleep(PAUSE).await;
+        }
     }
 }
 
