@@ -39,6 +39,8 @@ pub(crate) struct AgentSession {
     pub(crate) heard_at: u64,
     /// Pings sent to it.
     pub(crate) pings: u64,
+    /// The agents that have reported, during its present silence, that their nodes cannot reach its node.
+    pub(crate) lost_by: BTreeSet<AgentId>,
     connection: Option<ConnectionId>,
     /// Its current attachment; `None` until the session is open.
     attachment: Option<u64>,
@@ -69,6 +71,7 @@ impl AgentSession {
     pub(crate) fn absent(now: u64) -> Self {
         Self {
             heard_at: now,
+            lost_by: BTreeSet::new(),
             pings: 0,
             connection: None,
             attachment: None,
@@ -440,12 +443,11 @@ impl Broker {
     pub(crate) fn send_launch(&mut self, registry: &Registry, agent: AgentId, launch: LaunchId) {
         let Some(connection) = self.agent_connection(agent) else { return };
         let Some(task) = registry.task(launch) else { return };
-        let launches: Vec<LaunchId> = match task.group {
-            None => vec![launch],
-            Some(group) if group.launches().last() == Some(launch) => group.launches().collect(),
-            Some(_) => return,
-        };
-        let tasks = launches.iter().filter_map(|launch| registry.task(*launch));
+        if task.group.is_some_and(|group| group.launches().last() != Some(launch)) {
+            return;
+        }
+        let earlier = task.group.into_iter().flat_map(|group| group.launches()).filter(|it| *it != launch);
+        let tasks = earlier.filter_map(|launch| registry.task(launch)).chain([task]);
         for order in grouped(tasks.filter_map(|task| launch_order(registry, task))) {
             self.effects.push(Effect::ToAgent { connection, order });
         }

@@ -12,7 +12,7 @@ use proffer_types::{Agent, AgentId, Caller, level};
 use crate::timers::Timer;
 use crate::{Broker, Effect, Then, Waiting};
 
-/// The silence after which an agent is suspect. After twice as long it is missing.
+/// The silence after which an agent is suspect. After twice as long it is missing, or at once if most nodes cannot reach it.
 const SUSPECT_MS: u64 = 10_000;
 /// In a large cluster that time grows, which bounds the probes at 600 per second.
 const SUSPECT_MS_PER_AGENT: u64 = 5;
@@ -47,21 +47,27 @@ impl Broker {
             }
             expected += 1;
             if quiet_ms > limit / 2 {
-                silent.push((agent, quiet_ms));
+                silent.push((agent, quiet_ms, session.lost_by.len()));
+            } else {
+                session.lost_by.clear();
             }
         }
         // The fault is then more likely at the leader. Afterwards every agent gets the full time to reconnect.
         if silent.len() * 2 > expected {
             self.mass_silence_at = self.now;
         }
-        for (agent, quiet_ms) in silent {
+        for (agent, quiet_ms, witnesses) in silent {
             let contact = match quiet_ms.min(self.now - self.mass_silence_at) / limit {
                 0 => Contact::Normal,
-                1 => Contact::Suspect,
+                // The second period is for an agent that is slow or has lost only the leader. Its kernel would answer the nodes.
+                1 if witnesses * 2 <= expected => Contact::Suspect,
                 _ => Contact::Missing,
             };
-            if contact > agent.contact {
-                self.propose_contact(agent, contact);
+            // Subscribers get an event only for the first stage.
+            for stage in [Contact::Suspect, Contact::Missing] {
+                if agent.contact < stage && stage <= contact {
+                    self.propose_contact(agent, stage);
+                }
             }
         }
     }
@@ -80,21 +86,22 @@ impl Broker {
         }
     }
 
-    /// An announced restart excuses the silence of an agent, but not that of its kernel.
+    /// Notes the witnesses of a silent node. An announced restart excuses the silence of an agent, but not that of its kernel.
     pub(crate) fn agent_lost_peers(
         &mut self,
         registry: &Registry,
         connection: ConnectionId,
         peers: &[AgentId],
     ) {
-        if self.agent_of(connection).is_none() {
-            return;
-        }
+        let Some((witness, _)) = self.agent_of(connection) else { return };
         for peer in
             std::collections::BTreeSet::from_iter(peers).into_iter().filter_map(|id| registry.agent(*id))
         {
             if peer.is_reachable() && peer.contact == Contact::Restarting {
                 self.propose_contact(peer, Contact::Suspect);
+            }
+            if let Some(session) = self.agents.get_mut(&peer.id) {
+                session.lost_by.insert(witness);
             }
         }
     }

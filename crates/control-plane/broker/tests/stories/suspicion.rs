@@ -66,3 +66,32 @@ fn a_peer_can_make_only_a_stopped_agent_suspect() {
     assert_eq!(after(&mut h, 1, &agents[1..]), [Suspect, Normal, Normal]);
     assert_eq!(after(&mut h, 20, &agents[1..]), [Missing, Normal, Normal]);
 }
+
+/// Reports from each of `witnesses` that its node cannot reach that of `lost`.
+fn report(h: &mut Harness, witnesses: &[TestAgent], lost: &TestAgent) {
+    for &TestAgent { connection, .. } in witnesses {
+        h.tell(Call::AgentLostPeers { connection, peers: vec![lost.id] });
+    }
+}
+
+#[test]
+fn a_silent_agent_is_missing_early_only_if_most_nodes_cannot_reach_it() {
+    for (size, witnesses, contact) in [(3, 1, Suspect), (3, 2, Missing), (4, 2, Suspect), (4, 3, Missing)] {
+        let (mut h, agents) = cluster(size);
+        after(&mut h, 7, &agents[1..]);
+        for _ in 0..2 {
+            report(&mut h, &agents[1..=witnesses], &agents[0]);
+        }
+        assert_eq!(after(&mut h, 2, &agents[1..])[0], Normal);
+        assert_eq!(after(&mut h, 1, &agents[1..])[0], contact, "{witnesses} of {size}");
+    }
+}
+
+#[test]
+fn reports_from_before_an_agents_last_message_do_not_count() {
+    let (mut h, agents) = cluster(3);
+    after(&mut h, 7, &agents[1..]);
+    report(&mut h, &agents[1..], &agents[0]);
+    assert_eq!(after(&mut h, 1, &agents), [Normal; 3]);
+    assert_eq!(after(&mut h, 12, &agents[1..]), [Suspect, Normal, Normal]);
+}
