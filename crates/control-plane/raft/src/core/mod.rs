@@ -404,6 +404,21 @@ impl Core {
         }
     }
 
+    /// How many of the next ticks can wait for the one after them, or for an input. None of them sends a heartbeat or
+    /// starts an election, so an idle node wakes once for each heartbeat.
+    pub fn deferrable_ticks(&self) -> u32 {
+        let (raft, heartbeat) = (&self.node.raft, self.config.heartbeat_ticks);
+        let ticks = match raft.state {
+            StateRole::Leader => heartbeat.saturating_sub(raft.heartbeat_elapsed() + 1),
+            // Once a heartbeat is late, each tick counts only if the node was running.
+            StateRole::Follower if raft.leader_id != INVALID_ID => {
+                (heartbeat + 1).saturating_sub(raft.election_elapsed)
+            }
+            _ => 0,
+        };
+        ticks.try_into().unwrap_or(0)
+    }
+
     /// Sets the time, in milliseconds of a monotonic clock. Call it at [`Core::next_deadline_ms`], and before other
     /// inputs.
     pub fn advance_clock(&mut self, now_ms: u64) {

@@ -225,13 +225,18 @@ impl<'a> Node<'a> {
         }
     }
 
-    /// Waits for something, takes all that has come, and then ticks at most once.
+    /// Waits for an input or a tick, takes all inputs, and then ticks at most once.
     fn pass(&mut self, inputs: &Receiver<Input>) -> Result<Next, Error> {
         let deadline = self.core.next_deadline_ms().map(|ms| self.start + Duration::from_millis(ms));
-        let tick = self.ticker.next();
+        let deferred = self.core.deferrable_ticks();
+        let tick = self.ticker.after(deferred);
         let wake = deadline.map_or(tick, |deadline| deadline.min(tick));
         let first = inputs.recv_timeout(wake.saturating_duration_since(Instant::now()));
         self.core.advance_clock(self.start.elapsed().as_millis() as u64);
+        // They precede the inputs. After a heartbeat, they would count as silence.
+        for _ in 0..self.ticker.catch_up(Instant::now(), deferred) {
+            self.core.tick();
+        }
         match first {
             Ok(first) => {
                 for input in std::iter::once(first).chain(inputs.try_iter()).take(PASS_INPUTS_MAX) {

@@ -16,8 +16,16 @@ impl Ticker {
         Ticker { interval, next: now + interval, worst_lateness: Duration::ZERO }
     }
 
-    pub(super) fn next(&self) -> Instant {
-        self.next
+    /// The time of the first tick after `deferred` ones.
+    pub(super) fn after(&self, deferred: u32) -> Instant {
+        self.next + self.interval * deferred
+    }
+
+    /// Takes those of the `deferred` ticks that are due, and returns their number.
+    pub(super) fn catch_up(&mut self, now: Instant, deferred: u32) -> u32 {
+        let due = (0..deferred).find(|ticks| self.after(*ticks) > now).unwrap_or(deferred);
+        self.next = self.after(due);
+        due
     }
 
     /// Whether to tick now, once.
@@ -44,10 +52,23 @@ mod tests {
         let mut ticker = Ticker::new(start, Duration::from_millis(10));
         assert!(!ticker.is_due(ms(9)));
         assert!(ticker.is_due(ms(12)));
-        assert_eq!(ticker.next(), ms(20), "a little late: the rhythm stays");
+        assert_eq!(ticker.after(0), ms(20), "a little late: the rhythm stays");
         assert!(ticker.is_due(ms(520)));
         assert!(!ticker.is_due(ms(520)) && !ticker.is_due(ms(529)), "fifty ticks late is one tick");
         assert!(ticker.is_due(ms(530)));
         assert_eq!(ticker.worst_lateness(), Duration::from_millis(500));
+    }
+
+    #[test]
+    fn only_deferred_ticks_are_made_up_for() {
+        let start = Instant::now();
+        let ms = |n| start + Duration::from_millis(n);
+        let mut ticker = Ticker::new(start, Duration::from_millis(10));
+        assert_eq!(ticker.after(4), ms(50));
+        assert_eq!((ticker.catch_up(ms(31), 4), ticker.is_due(ms(31))), (3, false));
+        assert_eq!((ticker.catch_up(ms(60), 2), ticker.is_due(ms(60))), (2, true));
+        assert_eq!(ticker.worst_lateness(), Duration::ZERO);
+        assert_eq!((ticker.catch_up(ms(900), 4), ticker.is_due(ms(900))), (4, true));
+        assert_eq!(ticker.after(0), ms(910));
     }
 }
