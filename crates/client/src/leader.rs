@@ -305,7 +305,7 @@ impl Pool {
         is_alias
     }
 
-    /// Listens to one master until it leads, or its connection fails or is replaced.
+    /// Listens to one master until it leads others, or its connection fails or is replaced.
     async fn listen(&self, master: &str) -> Watched {
         let Ok(credentials) = (self.credentials)() else { return Watched::Failed };
         let Ok(connection) = self.connect(master, credentials.as_ref()).await else { return Watched::Failed };
@@ -329,14 +329,16 @@ impl Pool {
             Err(_) => return Watched::Failed,
         };
         loop {
-            let leads = message.is_self;
+            let (leads, is_alone) = (message.is_self, message.masters.len() == 1);
             self.hear(message);
-            if leads {
+            // The only master ends a standby session when another one is added. An earlier release ends it at once.
+            if leads && !(is_alone && stream.is_standby()) {
                 return Watched::Leads;
             }
             message = loop {
                 match timeout(CHECK_EVERY, stream.next()).await {
                     Ok(Some(message)) => break message,
+                    Ok(None) if leads => return Watched::Leads,
                     Ok(_) => {
                         forget();
                         return Watched::Followed;

@@ -15,7 +15,7 @@ use super::watch::described;
 use crate::driver::Leader;
 
 /// Reports leaders until this master is elected. It then waits for one of `turns`, and asks the agent to resume.
-/// `None` if the agent is gone, or if this master led from the start.
+/// `None` if the agent is gone, or if this master led from the start. The only master then waits until there is another.
 pub(super) async fn until_resumed(
     mut leader: watch::Receiver<Leader>,
     outlet: &Outlet<Bytes>,
@@ -28,6 +28,12 @@ pub(super) async fn until_resumed(
     let mut told = leader.borrow().clone();
     send(Item::Leader(described(told.clone()))).await.ok()?;
     if told.is_self {
+        // No follower would report a new master, and agents that keep asking cost more than their pings.
+        if told.masters.len() == 1 {
+            let _ = leader
+                .wait_for(|it| !it.is_self || it.epoch != told.epoch || it.masters != told.masters)
+                .await;
+        }
         return None;
     }
     loop {
@@ -78,5 +84,17 @@ mod tests {
         let called = step();
         assert!(matches!(called, (Some(_), Some(Item::Resume(_)))));
         assert_eq!(turns.available_permits(), 0);
+    }
+
+    #[tokio::test]
+    async fn the_only_master_keeps_the_stream_until_there_is_another() {
+        let only = Leader { is_self: true, masters: vec!["here".into()], ..Leader::default() };
+        let (change, leader) = watch::channel(only);
+        let ((outlet, _messages), turns) = (Outlet::new(Arc::default()), Arc::new(Semaphore::new(1)));
+        let mut standby = Box::pin(until_resumed(leader, &outlet, &turns));
+        change.send_modify(|it| it.spread_ms += 1);
+        assert!(standby.as_mut().now_or_never().is_none());
+        change.send_modify(|it| it.masters.push("there".into()));
+        assert!(matches!(standby.now_or_never(), Some(None)));
     }
 }

@@ -94,6 +94,11 @@ impl<'a> Reports<'a> {
         Ok(Self::Watch(Box::new(response.into_inner())))
     }
 
+    /// Whether this is a standby session that has not been called.
+    pub(super) fn is_standby(&self) -> bool {
+        matches!(self, Self::Standby(Some(_), ..))
+    }
+
     /// `None` when the stream has ended. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<WatchLeaderResponse> {
         let (standby, connection) = match self {
