@@ -64,7 +64,11 @@ impl HostAccess {
     /// The added capabilities that an image's root user does not have anyway, as the kernel's bit set.
     #[doc(hidden)]
     pub fn added(&self) -> u64 {
-        bits(self.cap_add.iter().map(String::as_str)) & !bits(DEFAULT_CAPABILITIES.split(' '))
+        // Every launch asks this several times, and few add any.
+        match bits(self.cap_add.iter().map(String::as_str)) {
+            0 => 0,
+            asked => asked & !bits(DEFAULT_CAPABILITIES.split(' ')),
+        }
     }
 
     /// The dropped capabilities, as the kernel's bit set.
