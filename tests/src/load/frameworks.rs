@@ -15,6 +15,8 @@ use crate::cluster::{Failure, info};
 
 const TASK_CPUS_MILLI: u64 = 500;
 const TASK_RESOURCES: &str = "cpus:0.5;mem:1GiB";
+/// How long the rest of an offer is refused if it is not needed.
+const FILTER: Duration = Duration::from_secs(60);
 /// Longer than any benchmark.
 const FOR_EVER: Duration = Duration::from_secs(3_600);
 
@@ -110,7 +112,10 @@ impl Launcher {
                         names_of_path(&format!("/shop/service-{}", self.next / 100));
                 }
                 let launch = Launch { spec, tasks: self.name_tasks(count)? };
-                accepts.spawn(accept(self.handle.clone(), offer, launch));
+                // The rest of this offer is needed again unless the other offers can take the remaining tasks.
+                let is_needed = count > 0 && unsent > self.offers.len().saturating_mul(job.per_accept);
+                let filter = if is_needed { Duration::ZERO } else { FILTER };
+                accepts.spawn(accept(self.handle.clone(), offer, launch, Some(filter)));
             }
             tokio::select! {
                 biased;
@@ -210,9 +215,13 @@ impl Launcher {
 }
 
 /// Returns how many tasks must be sent again, because the offer was rescinded meanwhile.
-async fn accept(handle: Handle, offer: Offer, launch: Launch) -> Result<usize, Failure> {
+async fn accept(
+    handle: Handle,
+    offer: Offer,
+    launch: Launch,
+    filter: Option<Duration>,
+) -> Result<usize, Failure> {
     let count = launch.tasks.len();
-    let filter = Some(Duration::from_secs(60));
     if count == 0 {
         return Ok(handle.decline(vec![offer.id], filter).await.map(|()| 0)?);
     }

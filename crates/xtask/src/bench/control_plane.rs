@@ -17,17 +17,19 @@ const PEER_PROGRAMS: [&str; 3] = ["etcd", "kube-apiserver", "kube-scheduler"];
 const PEER_SIZE: [&str; 2] = ["1000", "3000"];
 
 /// The results that are compared with a baseline's.
-const COMPARED: [&str; 3] =
-    ["/launch/per_cpu_s", "/failover/leader_cpu_s/p50", "/failover/first_offer_ms/p50"];
+const COMPARED: [&str; 4] =
+    ["/launch/per_cpu_s", "/idle_cpus", "/failover/leader_cpu_s/p50", "/failover/first_offer_ms/p50"];
 
 /// The name and the flags of each case. The defaults are one master, 1,000 agents, 20,000 tasks and one framework.
-const CASES: [(&str, &str); 19] = [
+const CASES: [(&str, &str); 21] = [
     ("1k", ""),
     ("1k-serial", "--in-flight=1"),
     ("1k-finish", "--finish"),
     ("1k-frameworks", "--frameworks=100"),
     ("1k-masters", "--masters=3"),
     ("1k-tls", "--tls"),
+    ("1k-tls-single", "--tls --per-accept=1"),
+    ("1k-tls-idle", "--tls --idle"),
     ("1k-tls-frameworks", "--tls --frameworks=100"),
     ("1k-tls-few", "--tls --tasks=5000 --per-accept=5"),
     ("1k-tls-endpoints", "--tls --tasks=5000 --per-accept=5 --services"),
@@ -111,7 +113,7 @@ pub(super) fn run(args: &Args) -> Result<bool> {
             medians.note(&format!("{name}: launches per CPU-second"), rate);
             rates.insert(name, rate);
         }
-        for suffix in ["", "-serial", "-tls"] {
+        for suffix in ["", "-serial", "-tls", "-tls-single"] {
             let Some(small) = rates.get(&*format!("1k{suffix}")) else { continue };
             if let Some(peer) = peer {
                 medians.note(&format!("1k{suffix}: relative to Kubernetes"), small / peer);
