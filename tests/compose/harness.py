@@ -143,6 +143,8 @@ def serve_images(address: str, work: Path, images: dict[str, str]) -> list[str]:
         config = document("config", **image_config(name))
         manifest = document("manifest", schemaVersion=2, config=config, layers=layers)
         files[f"/v2/{repository.partition('/')[2]}/manifests"] = files[manifest["digest"]]
+    # Docker asks for this first.
+    files["/v2"] = files[document("version")["digest"]]
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -152,9 +154,14 @@ def serve_images(address: str, work: Path, images: dict[str, str]) -> list[str]:
             self.send_response(200)
             self.send_header("Content-Type", f"{OCI}.manifest.v1+json" if parent in files else "application/octet-stream")
             self.send_header("Content-Length", str(path.stat().st_size))
+            if parent in files:
+                self.send_header("Docker-Content-Digest", digest(path))
             self.end_headers()
-            with path.open("rb") as file:
-                self.connection.sendfile(file)
+            if self.command == "GET":
+                with path.open("rb") as file:
+                    self.connection.sendfile(file)
+
+        do_HEAD = do_GET
 
         def log_message(self, format: str, *args: Any) -> None:
             pass

@@ -5,9 +5,11 @@ import os
 import re
 import signal
 import subprocess
+import time
 import uuid
+from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from harness import PATH, run, within
@@ -63,6 +65,32 @@ class Machine:
             os.kill(self.pid, signal.SIGKILL)
             self.parent.wait(60)
 
+    def processes(self) -> list[int]:
+        """Those that its first process has started or adopted."""
+        children = defaultdict(list)
+        for line in run("ps", "-e", "-o", "pid=,ppid=").splitlines():
+            pid, parent = map(int, line.split())
+            children[parent].append(pid)
+        found = [self.pid]
+        for pid in found:
+            found += children[pid]
+        return found[1:]
+
+    def pause(self, seconds: float) -> None:
+        """As a hypervisor would, except that the packets of that time are lost."""
+        processes = self.processes()
+
+        def send(number: int) -> None:
+            for pid in processes:
+                with suppress(ProcessLookupError):
+                    os.kill(pid, number)
+
+        run("ip", "link", "set", self.name, "nomaster")
+        send(signal.SIGSTOP)
+        time.sleep(seconds)
+        run("ip", "link", "set", self.name, "master", "switch")
+        send(signal.SIGCONT)
+
     def run(self, *command: object) -> str:
         return run("nsenter", f"--target={self.pid}", "--mount", "--net", "--pid", "--uts", "env", f"PATH={self.programs}:{PATH}", *command)
 
@@ -94,21 +122,34 @@ def create_switch() -> None:
 
 
 @contextmanager
-def site(work: Path, programs: Path, mirrors: list[str]) -> Iterator[list[Machine]]:
-    """Three agents. The first machine also has the master, and the last the edge proxy."""
+def three_machines(work: Path, programs: list[Path]) -> Iterator[list[Machine]]:
+    """Each has its own directory of `programs` in PATH."""
     with ExitStack() as stack:
         machines = []
-        for number in (1, 2, 3):
-            machines.append(Machine(number, work, programs))
+        for number, own in zip((1, 2, 3), programs, strict=True):
+            machines.append(Machine(number, work, own))
             stack.callback(machines[-1].remove)
-        master = machines[0]
-        master.run("proffer", "init", f"--advertise={master.address}:5050")
-        for machine in machines:
-            token = re.findall(r"pfj_\w+", master.run("proffer", "auth", "join-token", "--agent"))[0]
-            machine.run("proffer", "join", f"{master.address}:5050", token, *(["--edge"] if machine is machines[-1] else []))
-            with (machine.dir / "etc/proffer/agent.toml").open("a") as settings:
-                settings.write(f"image-mirrors = {json.dumps(mirrors)}\n")
-        reboot(machines)
+        yield machines
+
+
+def install(machines: list[Machine], mirrors: list[str], is_redundant: bool) -> None:
+    """Each machine gets an agent. Unless all have both, the first also gets the master, and the last the edge proxy."""
+    first = machines[0]
+    printed = first.run("proffer", "init", f"--advertise={first.address}:5050")
+    for machine in machines[1:] if is_redundant else []:
+        machine.run("proffer", "join", f"{first.address}:5050", re.findall(r"pfj_\w+", printed)[0], f"--advertise={machine.address}:5050")
+    for machine in machines:
+        token = re.findall(r"pfj_\w+", first.run("proffer", "auth", "join-token", "--agent"))[0]
+        machine.run("proffer", "join", f"{first.address}:5050", token, *(["--edge"] if is_redundant or machine is machines[-1] else []))
+        with (machine.dir / "etc/proffer/agent.toml").open("a") as settings:
+            settings.write(f"image-mirrors = {json.dumps(mirrors)}\n")
+    reboot(machines)
+
+
+@contextmanager
+def site(work: Path, programs: Path, mirrors: list[str]) -> Iterator[list[Machine]]:
+    with three_machines(work, [programs] * 3) as machines:
+        install(machines, mirrors, is_redundant=False)
         yield machines
 
 

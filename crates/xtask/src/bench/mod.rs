@@ -18,6 +18,7 @@ mod load;
 mod look;
 mod many;
 mod mesos;
+mod orchestrators;
 mod peers;
 mod queue;
 mod restart;
@@ -81,6 +82,8 @@ enum What {
     Many(many::Args),
     /// The launch rate through the Mesos JSON API, relative to gRPC.
     Mesos(mesos::Args),
+    /// Deployments, updates, power cuts and idle cost on three machines, beside Docker Swarm and Patroni. Needs root.
+    Peers(orchestrators::Args),
     /// A trace of mixed jobs at 90% load, beside a model of EASY backfill or beside Slurm.
     Queue(queue::Args),
     /// Many services on simulated agents: planning time, memory, takeover, and the start of a new app.
@@ -118,6 +121,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         }
         What::Many(args) => many::run(args),
         What::Mesos(args) => mesos::run(args),
+        What::Peers(args) => orchestrators::run(args),
         What::Queue(args) => queue::run(args),
         What::Services(args) => services::run(args),
         What::Sharing(args) => sharing::run(args),
