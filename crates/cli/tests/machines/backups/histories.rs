@@ -61,7 +61,10 @@ fn every_listed_backup_restores_after_random_kills() {
         listed(&operator, &format!("{team}/live"))[0]["name"].as_str().expect("a name").to_owned()
     };
     let (sources, mut restored) = (TEAMS.map(|(team, _)| source(team)), BTreeSet::new());
-    operator.on(FIRST, &format!("proffer backup run {}; {AWAIT_PAUSE}; {}", sources[0], kill("agent")));
+    // A busy machine can miss a pause, so backups are ordered until the agent has been killed in one.
+    let killer = format!("{{ {AWAIT_PAUSE}; {}; }} & killer=$!", kill("agent"));
+    let orders = format!("while [ -e /proc/$killer ]; do proffer backup run {}; sleep 3; done", sources[0]);
+    operator.on(FIRST, &format!("{killer}; {orders}; wait $killer"));
     await_progress(&operator, TEAMS[0]);
     operator.on(FIRST, "systemctl start proffer-agent");
     for step in 0..steps {
