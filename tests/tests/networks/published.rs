@@ -206,8 +206,12 @@ async fn the_edge_proxy_leaves_host_ports_while_the_network_is_encrypted() {
     assert_eq!(readable(), [true; 2]);
     good(cli(cluster, "cluster set network-encryption true").await);
     assert_eq!(readable(), [false; 2]);
+    // Only on a host port does the server see the proxy's node. Traffic is readable before the proxy has returned there.
+    let uses_host_port = async || edge.connect(public).await.1 == edge.address;
+    assert!(!uses_host_port().await);
     good(cli(cluster, "cluster set network-encryption false").await);
-    until_true("the proxy returns to the host ports", LIMIT, || readable() == [true; 2]).await;
+    until("the proxy's return to the host ports", LIMIT, async || uses_host_port().await.then_some(())).await;
+    until_true("the traffic is readable", LIMIT, || readable() == [true; 2]).await;
 
     // Without new routes the proxy stays there, and that is reported.
     cluster.services[0].signal(Signal::SIGSTOP);
