@@ -33,7 +33,7 @@ export async function start({ secret, redirects }) {
       claims: { email: ['email'], groups: ['groups'] },
       features: { deviceFlow: { enabled: true } },
       pkce: { required: () => true },
-      rotateRefreshToken: true,
+      rotateRefreshToken: () => !provider.keepsRefreshTokens,
       // A scenario keeps a code through several other sign-ins. On a busy machine that takes longer than the default minute.
       ttl: { AuthorizationCode: 15 * 60 },
       findAccount: (_, sub) => people.has(sub) ? { accountId: sub, claims: () => ({ sub, email: `${sub}@example.com`, groups: people.get(sub) }) } : undefined,
