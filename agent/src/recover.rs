@@ -409,8 +409,8 @@ fn numbers<const N: usize>(payload: &[u8]) -> Result<[u64; N], String> {
         return Err(format!("{} bytes where {} are expected", payload.len(), 8 * N));
     }
     let mut out = [0; N];
-    for (number, bytes) in out.iter_mut().zip(payload.chunks_exact(8)) {
-        *number = u64::from_le_bytes(bytes.try_into().expect("chunks of eight"));
+    for (number, bytes) in out.iter_mut().zip(payload.as_chunks().0) {
+        *number = u64::from_le_bytes(*bytes);
     }
     Ok(out)
 }

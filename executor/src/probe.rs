@@ -209,9 +209,7 @@ fn http_answer(line: [u8; 12], good: &[u8]) -> Result<u32, Failed> {
     };
     let is_good = match good {
         [] => (200..400).contains(&code),
-        some => some
-            .chunks_exact(2)
-            .any(|pair| matches!(pair, [a, b] if u32::from(*a) << 8 | u32::from(*b) == code)),
+        some => some.as_chunks().0.iter().any(|&pair| u32::from(u16::from_be_bytes(pair)) == code),
     };
     if is_good { Ok(code) } else { Err(Failed::Said(HTTP_STATUS, Some(code))) }
 }

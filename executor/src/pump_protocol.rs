@@ -121,7 +121,7 @@ impl Told {
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> impl Iterator<Item = Told> + '_ {
-        bytes.chunks_exact(4 * 8).filter_map(|bytes| {
+        bytes.as_chunks::<{ 4 * 8 }>().0.iter().filter_map(|bytes| {
             let [logs, flags, offset, dropped] = numbers(bytes)?;
             let which = Which::BOTH[(flags & 1) as usize];
             Some(Told { logs, which, ended: flags & 2 != 0, position: Position { offset, dropped } })

@@ -107,19 +107,27 @@ macro_rules! minted_id {
 
 minted_id!(
     /// A registered agent.
-    AgentId, "agt", "agt_CELL_NUMBER, as in agt_7f3a_1c"
+    AgentId,
+    "agt",
+    "agt_CELL_NUMBER, as in agt_7f3a_1c"
 );
 minted_id!(
     /// A framework, for as long as the cluster remembers it.
-    FrameworkId, "fw", "fw_CELL_NUMBER, as in fw_7f3a_1c"
+    FrameworkId,
+    "fw",
+    "fw_CELL_NUMBER, as in fw_7f3a_1c"
 );
 minted_id!(
     /// One subscription epoch of a framework; a later session of the same framework fences this one.
-    SessionId, "ses", "ses_CELL_NUMBER, as in ses_7f3a_1c"
+    SessionId,
+    "ses",
+    "ses_CELL_NUMBER, as in ses_7f3a_1c"
 );
 minted_id!(
     /// One launch of one task: unique for ever, so that a task can be started at most once.
-    LaunchId, "lch", "lch_CELL_NUMBER, as in lch_7f3a_1c"
+    LaunchId,
+    "lch",
+    "lch_CELL_NUMBER, as in lch_7f3a_1c"
 );
 
 /// A master's configured integer id (greater than zero).

@@ -120,7 +120,7 @@ impl Writer {
     fn add(&mut self, mut line: AuditLine) {
         line.prev.clone_from(&self.prev);
         let text = line.text();
-        self.pending.extend(text.bytes().chain([b'\n']));
+        self.pending.extend(text.bytes().chain(*b"\n"));
         self.prev = audit_hash(&text);
     }
 

@@ -192,11 +192,15 @@ macro_rules! stream {
 
 stream!(
     /// Events for a framework.
-    FrameworkStream, FrameworkItem, FrameworkGone
+    FrameworkStream,
+    FrameworkItem,
+    FrameworkGone
 );
 stream!(
     /// Orders for an agent.
-    AgentStream, AgentOrder, AgentGone
+    AgentStream,
+    AgentOrder,
+    AgentGone
 );
 
 #[cfg(test)]

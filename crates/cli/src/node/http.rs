@@ -78,7 +78,11 @@ pub(crate) async fn glimpse(master: &str, trust: Trust) -> io::Result<Glimpse> {
 }
 
 fn date(answer: &Response<Vec<u8>>) -> Option<SystemTime> {
-    Some(DateTimeParser::new().parse_timestamp(answer.headers().get(header::DATE)?.as_bytes()).ok()?.into())
+    DateTimeParser::new()
+        .parse_timestamp(answer.headers().get(header::DATE)?.as_bytes())
+        .ok()?
+        .try_into()
+        .ok()
 }
 
 async fn get(stream: impl proffer_support::http::Stream, path: &str) -> io::Result<Response<Vec<u8>>> {

@@ -115,7 +115,7 @@ const FEW_MAX: usize = 16;
 #[derive(Clone, Debug)]
 pub(crate) enum Members {
     /// Sorted.
-    Few(SmallVec<[u32; 4]>),
+    Few(SmallVec<u32, 4>),
     Many(Bits),
 }
 

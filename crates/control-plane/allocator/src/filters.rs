@@ -212,7 +212,7 @@ const LEVELS_MAX: usize = 8;
 
 /// A client's re-offer floors, those refused last at the end.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Floors(SmallVec<[Level; 1]>);
+pub(crate) struct Floors(SmallVec<Level, 1>);
 
 impl Floors {
     /// Notes a refusal; returns for how long it holds at least.

@@ -144,7 +144,7 @@ impl Allocator {
             Some(Turn::Useless) => return None,
             Some(Turn::Take(part)) => (part, None),
             // What was freed for a role does not wait.
-            Some(Turn::Save(part, saving)) => (part, Some(saving).filter(|_| agent.earmarks.is_empty())),
+            Some(Turn::Save(part, saving)) => (part, agent.earmarks.is_empty().then_some(saving)),
             None => (self.part_for(client, agent, &usable).unwrap_or_else(|| usable.into_owned()), None),
         };
         if agent.layers.longest(client, &offer, now_ms).is_some() {

@@ -22,7 +22,7 @@ use crate::Policy;
 use crate::bits::Bits;
 
 /// An amount of each kind that some quota names.
-pub(crate) type PerKind = SmallVec<[u64; 4]>;
+pub(crate) type PerKind = SmallVec<u64, 4>;
 
 /// Indexes of the sums over all guarantees, and over those that are not lent.
 const ALL: usize = 0;
@@ -56,7 +56,7 @@ struct Kind {
 struct Account {
     role: Role,
     parent: Option<u32>,
-    lines: SmallVec<[Line; 2]>,
+    lines: SmallVec<Line, 2>,
     /// Whether something is spare in every kind that it is guaranteed.
     is_short: bool,
     /// Short accounts at or below it.
@@ -440,7 +440,7 @@ impl Ledger {
             return offer;
         }
         let mut cut = offer.filter(|attribution| !counts(attribution));
-        let mut room = PerKind::from_slice(room);
+        let mut room = PerKind::from(room);
         for entry in offer.entries().iter().filter(|entry| !is_useless && counts(&entry.attribution)) {
             let amounts = self.amounts(&entry.quantities);
             let over = |at: usize| (self.name_of(at), amounts[at].saturating_sub(room[at]));

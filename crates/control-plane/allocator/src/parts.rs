@@ -38,7 +38,7 @@ struct Search<'a> {
 type Claim<'a> = Option<(&'a Role, bool)>;
 
 /// The layers that hold back what one claim may have.
-type Filters<'a> = SmallVec<[&'a Layer; 4]>;
+type Filters<'a> = SmallVec<&'a Layer, 4>;
 
 impl Allocator {
     /// As [`Self::decide`], in the general case.
@@ -71,7 +71,7 @@ impl Allocator {
         if self.policy.is_enough_of(search.left, |attribution| attribution.role().is_none()) {
             return self.taker_within(search, None);
         }
-        let mut owners: SmallVec<[&Role; 4]> = owners(search.left).collect();
+        let mut owners: SmallVec<&Role, 4> = owners(search.left).collect();
         owners.dedup();
         owners
             .into_iter()
@@ -83,7 +83,7 @@ impl Allocator {
     /// The first taker in the subtree of `owner`, or in the whole tree. Enough must be left for `owner`, or unreserved.
     fn taker_within(&self, search: Search<'_>, owner: Option<&Role>) -> Option<Taker> {
         let Search { order, agent, now_ms, left, after } = search;
-        let mut filters: SmallVec<[(Claim<'_>, Filters<'_>); 2]> = SmallVec::new();
+        let mut filters: SmallVec<(Claim<'_>, Filters<'_>), 2> = SmallVec::new();
         order.find_within(owner, &mut |client| {
             let role = &self.client(client).role;
             // Sub-roles do not get the owner's volumes and labelled reservations.

@@ -124,7 +124,7 @@ impl Allocator {
 
     fn book(&mut self, account: Option<u32>, amounts: &[u64], sign: i128) {
         let Some(account) = account else { return };
-        self.before_more_room(Some(account).filter(|_| sign < 0));
+        self.before_more_room((sign < 0).then_some(account));
         self.ledger.charge(account, amounts, sign);
     }
 

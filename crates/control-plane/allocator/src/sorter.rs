@@ -291,7 +291,7 @@ impl Sorter {
     }
 
     /// Leaf first, without the root.
-    fn path(&self, client: u32) -> SmallVec<[u32; 8]> {
+    fn path(&self, client: u32) -> SmallVec<u32, 8> {
         let mut path = SmallVec::new();
         let mut at = self.leaves[client as usize];
         while at != ROOT {

@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 use crate::{Allocator, Refused};
 
 /// Numbers of instances, by the position of their shape; none is 0.
-pub(crate) type Instances = SmallVec<[(u32, u32); 2]>;
+pub(crate) type Instances = SmallVec<(u32, u32), 2>;
 
 /// A client's ordinary demand, or an entry of its queue.
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ pub(crate) struct Item {
     /// Launches lower its count, and add their agent to those that it avoids if it has one instance per agent.
     pub(crate) shape: Shape,
     /// The numbers of its constraints in [`Matches`](crate::matches::Matches).
-    pub(crate) constraints: SmallVec<[u32; 4]>,
+    pub(crate) constraints: SmallVec<u32, 4>,
     pub(crate) covered: u32,
 }
 
@@ -169,7 +169,7 @@ impl Wants {
         if let Some(launched) = place.launched.as_ref().filter(|_| !offered.is_empty()) {
             left = left.saturating_add(launched);
         }
-        place.instances.retain(|(item, count)| {
+        place.instances.retain_mut(|(item, count)| {
             let item = &mut self.items[*item as usize];
             let kept = take_instances(&mut left, &size(&item.shape.resources), *count);
             let lost = std::mem::replace(count, kept) - kept;

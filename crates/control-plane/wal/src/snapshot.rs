@@ -70,16 +70,17 @@ impl Manifest {
         let (len, rest) = bytes.split_at_checked(4)?;
         let len = u32::from_le_bytes(len.try_into().ok()?) as usize;
         let (meta, rest) = rest.split_at_checked(len)?;
-        if rest.len() % 40 != 0 {
+        let (segments, rest) = rest.as_chunks();
+        if !rest.is_empty() {
             return None;
         }
-        let segment = |chunk: &[u8]| {
+        let segment = |chunk: &[u8; 40]| {
             Some(SegmentRef {
                 hash: Hash(chunk[..32].try_into().ok()?),
                 bytes: u64::from_le_bytes(chunk[32..].try_into().ok()?),
             })
         };
-        let segments = rest.chunks_exact(40).map(segment).collect::<Option<_>>()?;
+        let segments = segments.iter().map(segment).collect::<Option<_>>()?;
         Some(Manifest { meta: Bytes::copy_from_slice(meta), segments })
     }
 

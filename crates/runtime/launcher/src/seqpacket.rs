@@ -88,10 +88,8 @@ pub fn connect(path: &Path, nonblocking: bool) -> io::Result<OwnedFd> {
 
 /// The next waiting connection as a non-blocking socket, if there is one.
 pub fn accept(listener: BorrowedFd<'_>) -> io::Result<Option<OwnedFd>> {
-    match accept4(listener.as_raw_fd(), SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
-        Ok(fd) => {
-            // SAFETY: just accepted and owned by nobody else.
-            let socket = unsafe { OwnedFd::from_raw_fd(fd) };
+    match accept4(listener, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK) {
+        Ok(socket) => {
             enlarge(&socket)?;
             Ok(Some(socket))
         }

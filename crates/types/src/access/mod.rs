@@ -99,7 +99,7 @@ impl KeyId {
         if digits.len() != 2 * bytes.len() {
             return None;
         }
-        for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+        for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
             *byte = u8::try_from(16 * digit(pair[0])? + digit(pair[1])?).ok()?;
         }
         Some(Self(bytes))

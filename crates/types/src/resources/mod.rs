@@ -78,7 +78,7 @@ pub struct Entry {
 /// Amounts of resources by attribution, in canonical form: sorted, nothing empty, so equal amounts are equal values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Resources {
-    entries: SmallVec<[Entry; 1]>,
+    entries: SmallVec<Entry, 1>,
 }
 
 impl Resources {

@@ -672,7 +672,7 @@ pub fn task(view: &View, task: &Task) -> Explanation {
     let mut advice = None;
     if let Some((what, todo)) = meaning(status.reason_word()) {
         let mut why = cause(status.reason_word(), None, what, &text::clean(&status.message));
-        why.since = Some(text::time(status.wall_ms)).filter(|_| status.wall_ms > 0);
+        why.since = (status.wall_ms > 0).then(|| text::time(status.wall_ms));
         causes.push(why);
         advice = Some(todo.to_owned()).filter(|todo| !todo.is_empty() && todo != "nothing");
     }

@@ -36,7 +36,7 @@ fn request(form: &ActionForm) -> Result<Request, Problem> {
         Verb::Rollback if form.is_project_rollback() => {
             let mut request = post()?;
             request.path = request.path.replacen("/services", "/projects", 1);
-            let version = Some(("version", &form.version)).filter(|_| !form.version.is_empty());
+            let version = (!form.version.is_empty()).then_some(("version", &form.version));
             Request {
                 query: form_urlencoded::Serializer::new(String::new()).extend_pairs(version).finish(),
                 ..request

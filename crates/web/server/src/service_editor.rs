@@ -157,6 +157,6 @@ async fn submit(
     {
         data.expect.clone_from(&preview.basis);
     }
-    data.preview = Some(preview).filter(|_| data.changed.is_none());
+    data.preview = data.changed.is_none().then_some(preview);
     Ok(status)
 }

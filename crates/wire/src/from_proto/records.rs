@@ -84,7 +84,7 @@ fn ranges(given: pb::Ranges, kind: &str, at: Path<'_>, problems: &mut Problems) 
     if given.bounds.len() % 2 == 1 {
         return problems.invalid(at, "a range has no end");
     }
-    match Ranges::new(kind, given.bounds.chunks_exact(2).map(|pair| (pair[0], pair[1]))) {
+    match Ranges::new(kind, given.bounds.as_chunks().0.iter().map(|&[low, high]| (low, high))) {
         Ok(ranges) => Some(ranges),
         Err(error) => problems.invalid(at, error),
     }

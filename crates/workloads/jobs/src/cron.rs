@@ -2,8 +2,8 @@
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
-use jiff_1::tz::{Offset, TimeZone};
-use jiff_1::{Timestamp, ZonedDateTime};
+use jiff::tz::{Offset, TimeZone};
+use jiff::{Timestamp, ZonedDateTime};
 use proffer_marathon::{Invalid, Warning, nearest};
 use proffer_types::text::quoted;
 

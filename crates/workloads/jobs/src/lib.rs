@@ -40,7 +40,7 @@ pub use displace::Displacer;
 pub use edit::Refusal;
 pub use explain::fit_warning;
 pub use guarantee::Guarantee;
-pub use jiff_1::tz::{TimeZoneDatabase as Zones, db as system_zones};
+pub use jiff::tz::{TimeZoneDatabase as Zones, db as system_zones};
 pub use parse::{Parsed, parse_job, parse_schedule};
 pub use place::{Launch, Offer, kills, place};
 pub use policy::Policy;

@@ -103,9 +103,12 @@ impl Children {
     }
 
     /// Waits for `work`, or for a daemon's death if that comes first.
-    pub(super) async fn first_death_or<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Daemon> {
+    pub(super) async fn first_death_or<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Box<Daemon>> {
         tokio::select! {
-            dead = self.death() => Err(dead),
+            dead = self.death() => Err(Box::new(dead)),
             done = work => Ok(done),
         }
     }

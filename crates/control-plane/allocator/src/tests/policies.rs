@@ -67,8 +67,8 @@ impl Dealer {
             }
             (3..=7, Some((framework, role))) => {
                 let shapes = (0..self.pick(&[0, 1, 1, 1, 2, 3])).map(|_| self.some_shape()).collect();
-                let demand =
-                    Some(Demand { shapes, gang: self.dice.throw(3) == 0 }).filter(|_| self.dice.throw(8) > 0);
+                let demand = Demand { shapes, gang: self.dice.throw(3) == 0 };
+                let demand = (self.dice.throw(8) > 0).then_some(demand);
                 Event::DemandStated { framework, role, demand }
             }
             (8, _) => Event::Earmarked {

@@ -379,7 +379,7 @@ impl Step<'_> {
         self.check_new_token(token.id)?;
         let now = self.moment();
         // Any other token would outlast its owner's membership.
-        check_not_derived(Some(&account).filter(|_| !token.browser))?;
+        check_not_derived((!token.browser).then_some(&account))?;
         let end = |token: &AccountToken| token.session.as_ref().map(|it| it.ends).or(token.until);
         account.tokens.retain(|token| end(token).is_none_or(|end| !end.has_come(now)));
         if account.tokens.len() >= TOKENS_PER_ACCOUNT {

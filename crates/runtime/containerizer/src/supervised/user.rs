@@ -115,7 +115,7 @@ pub(crate) fn any_account(name: &str) -> Result<Account, Refused> {
 /// The node's user ids that unprivileged tasks can have, except root's.
 pub(crate) fn task_uids(users: &Users, allowed: &BTreeSet<String>) -> Vec<std::ops::RangeInclusive<u32>> {
     if allowed.contains(ANY) {
-        return vec![1..=u32::MAX];
+        return std::iter::once(1..=u32::MAX).collect();
     }
     let named =
         allowed.iter().map(String::as_str).chain([NOBODY]).filter_map(|name| User::from_name(name).ok()?);

@@ -216,7 +216,7 @@ pub(crate) fn members(fs: BorrowedFd<'_>, group: u64) -> io::Result<Vec<u64>> {
     // Members are of a lower level than their group. What it is a member of itself is of a higher.
     let found = search(fs, BTRFS_QUOTA_TREE, group, BTRFS_QGROUP_RELATION, [0, group])?;
     // Each is `struct btrfs_ioctl_search_header`, 4 words of which the third is the offset, and has no data.
-    Ok(found.data.chunks_exact(4).take(found.items as usize).map(|header| header[2]).collect())
+    Ok(found.data.as_chunks::<4>().0.iter().take(found.items as usize).map(|header| header[2]).collect())
 }
 
 /// The subvolume in which a directory lies.

@@ -378,18 +378,18 @@ impl Program {
     /// Reads an array of `struct sock_filter` in this machine's byte order. Whether its instructions make sense is for
     /// the kernel to say when it is installed.
     pub fn from_bytes(bytes: &[u8]) -> Result<Program, ProgramError> {
-        let instructions = bytes.chunks_exact(size_of::<libc::sock_filter>());
-        if bytes.is_empty() || !instructions.remainder().is_empty() {
+        let (instructions, rest) = bytes.as_chunks();
+        if bytes.is_empty() || !rest.is_empty() {
             return Err(ProgramError::Length(bytes.len()));
         }
         Program::check(instructions.len())?;
-        let read = |bytes: &[u8]| libc::sock_filter {
+        let read = |bytes: &[u8; size_of::<libc::sock_filter>()]| libc::sock_filter {
             code: u16::from_ne_bytes([bytes[0], bytes[1]]),
             jt: bytes[2],
             jf: bytes[3],
             k: u32::from_ne_bytes([bytes[4], bytes[5], bytes[6], bytes[7]]),
         };
-        Ok(Program(instructions.map(read).collect()))
+        Ok(Program(instructions.iter().map(read).collect()))
     }
 
     /// The program as [`from_bytes`](Self::from_bytes) reads it.

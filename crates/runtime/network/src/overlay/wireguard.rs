@@ -92,7 +92,7 @@ pub(super) fn configure(name: &str, mesh: &Mesh, wanted: Entries) -> Result<(), 
         let connected = BTreeSet::from_iter(connected.map(|it| it.public_key));
         let found = state.peers.iter().map(|it| (it.public_key, entry(it))).collect();
         let changes = mesh::changes(&found, &connected, wanted);
-        let identity = Some(mesh).filter(|_| state.private_key.is_none() || state.listen_port != mesh.port);
+        let identity = (state.private_key.is_none() || state.listen_port != mesh.port).then_some(mesh);
         if identity.is_none() && changes.is_empty() {
             return Ok(());
         }

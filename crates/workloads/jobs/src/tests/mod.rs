@@ -24,7 +24,7 @@ use crate::{
 
 /// A time in 2027, as `MM-DD HH:MM` in UTC.
 fn at(time: &str) -> u64 {
-    format!("2027-{time}Z").parse::<jiff_1::Timestamp>().unwrap().as_millisecond() as u64
+    format!("2027-{time}Z").parse::<jiff::Timestamp>().unwrap().as_millisecond() as u64
 }
 
 /// A job of one CPU, with the keys of `more`. Its command is `SECONDS [FAILING INDEX]`.

@@ -201,7 +201,7 @@ async fn unused_files_go() {
     let server = Server::start().await;
     let place = Place::new();
     let downloads = place.open();
-    let contents = [b'a', b'b', b'c'].map(|byte| vec![byte; 100_000]);
+    let contents = b"abc".map(|byte| vec![byte; 100_000]);
     for (hours, content) in (1..).zip(&contents) {
         let url = server.add_file("/x", content);
         get(&place, &downloads, &hours.to_string(), &[file(&url, content)]).await.unwrap();
