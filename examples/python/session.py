@@ -163,7 +163,7 @@ class Session:
                         elif kind == "error" and event.code not in ("NOT_LEADER", "RESYNC"):
                             raise Refused(event.code, event.message)
                     yield events
-            except asyncio.TimeoutError:
+            except TimeoutError:
                 pass
             except grpc.aio.AioRpcError as failure:
                 error = failure

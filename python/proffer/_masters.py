@@ -132,7 +132,7 @@ class Masters:
         """Listens to a follower, because a leader that is stopped or cut off does not close its connections."""
         address = random.choice(self.addresses)
         while True:
-            with contextlib.suppress(grpc.aio.AioRpcError, OSError, asyncio.TimeoutError):
+            with contextlib.suppress(grpc.aio.AioRpcError, OSError):
                 async with self.channel(address) as channel:
                     stream = admin_pb2_grpc.AdminServiceStub(channel).WatchLeader(admin_pb2.WatchLeaderRequest())
                     news = await asyncio.wait_for(stream.read(), PATIENCE)

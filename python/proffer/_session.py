@@ -5,7 +5,7 @@ import contextlib
 import os
 from collections import deque
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import grpc
 
@@ -22,7 +22,6 @@ STANDBY_PERIOD = 0.25
 BACKLOG_MAX = 1_024
 # Calls without a sequence number: the masters store no response for them.
 UNNUMBERED = {"Acknowledge", "Decline", "GetState", "KeepAlive", "Reconcile", "SendMessage"}
-T = TypeVar("T")
 
 
 class _Link:
@@ -36,7 +35,7 @@ class _Link:
         if not self.lost.done():
             self.lost.set_result(why)
 
-    async def unless_lost(self, work: Coroutine[Any, Any, T]) -> T | Retry | ProfferError:
+    async def unless_lost[T](self, work: Coroutine[Any, Any, T]) -> T | Retry | ProfferError:
         task = asyncio.create_task(work)
         try:
             either: list[asyncio.Future[Any]] = [task, self.lost]
@@ -70,13 +69,13 @@ class Session:
         if by_name:
             self._background.append(self.spawn(self._renew_lease()))
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.create_task(work)
         self._workers.add(task)
         task.add_done_callback(self._on_done)
         return task
 
-    def _on_done(self, task: "asyncio.Task[Any]") -> None:
+    def _on_done(self, task: asyncio.Task[Any]) -> None:
         self._workers.discard(task)
         error = None if task.cancelled() else task.exception()
         if error is not None and task in self._background:
@@ -123,7 +122,7 @@ class Session:
             try:
                 async with self.masters.channel(self.masters.current) as channel:
                     failure = await self._follow(_Link(channel))
-            except (OSError, asyncio.TimeoutError) as error:
+            except OSError as error:
                 failure = Retry(str(error) or "no response")
             await self.masters.advance(failure)
 
@@ -181,7 +180,7 @@ class Session:
                 await self.call("KeepAlive", pb.KeepAliveRequest())
             await asyncio.sleep(KEEP_ALIVE_PERIOD)
 
-    def call(self, name: str, request: Any) -> "asyncio.Future[Any]":
+    def call(self, name: str, request: Any) -> asyncio.Future[Any]:
         """Starts a call. Cancelling the result ends only the waiting, as the call may have been executed already."""
         request = type(request).FromString(request.SerializeToString())
         request.call.seq = 0

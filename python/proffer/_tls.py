@@ -9,7 +9,7 @@ import zlib
 import grpc
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-from OpenSSL import SSL  # type: ignore[import]  # Older mypy looks for separate stubs.
+from OpenSSL import SSL
 
 # Every master's certificate is valid for this name, whatever its address.
 MASTER_NAME = "master.proffer"

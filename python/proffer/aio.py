@@ -48,14 +48,14 @@ class Scheduler:
     @classmethod
     async def connect(
         cls, masters: str | Sequence[str] | None, name: str, options: Options = Options()
-    ) -> "Scheduler":
+    ) -> Scheduler:
         """Registers a new framework, or takes over `options.framework_id`. `masters` defaults to PROFFER_MASTER."""
         return await cls._start(masters, name, options, by_name=False)
 
     @classmethod
     async def standby(
         cls, masters: str | Sequence[str] | None, name: str, options: Options = Options()
-    ) -> "Scheduler":
+    ) -> Scheduler:
         """Waits, without a time limit, until this process is the active instance of the framework with this name."""
         if options.framework_id is not None:
             raise ValueError("a standby finds its framework by name: do not set framework_id")
@@ -64,7 +64,7 @@ class Scheduler:
     @classmethod
     async def _start(
         cls, masters: str | Sequence[str] | None, name: str, options: Options, by_name: bool
-    ) -> "Scheduler":
+    ) -> Scheduler:
         roles = _roles(options.roles)
         info = common.FrameworkInfo(
             name=name,
@@ -81,7 +81,7 @@ class Scheduler:
             await asyncio.wait_for(session.connected(), None if by_name else options.connect_timeout)
         except BaseException as error:
             await session.close()
-            if not isinstance(error, asyncio.TimeoutError):
+            if not isinstance(error, TimeoutError):
                 raise
             causes = "; ".join(f"{master}: {why}" for master, why in session.masters.problems.items())
             raise NoLeader(f"no leader found within {options.connect_timeout} s: {causes or 'no response'}") from None
@@ -97,7 +97,7 @@ class Scheduler:
         """The tasks by id, from the return of their launch until their terminal update was handled."""
         return MappingProxyType(self._tasks.by_id)
 
-    async def __aenter__(self) -> "Scheduler":
+    async def __aenter__(self) -> Scheduler:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -106,7 +106,7 @@ class Scheduler:
             self._in_hand = None
         await self.close()
 
-    def __aiter__(self) -> "Scheduler":
+    def __aiter__(self) -> Scheduler:
         return self
 
     async def __anext__(self) -> Event:
@@ -316,7 +316,7 @@ class Scheduler:
         """Acknowledges the last event and disconnects. Tasks keep running, and a standby takes over at once."""
         self._settle()
         if self._acknowledging:
-            with contextlib.suppress(ProfferError, asyncio.TimeoutError):
+            with contextlib.suppress(ProfferError, TimeoutError):
                 await asyncio.wait_for(asyncio.shield(self._acknowledging), CLOSE_TIMEOUT)
         await self._session.close()
 

@@ -3,7 +3,7 @@
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from proffer.scheduler.v1 import scheduler_pb2 as pb
 
@@ -13,12 +13,11 @@ from .events import Event
 from .model import Offer, Options, StateEntry, Task, TaskSpec
 from .plan import Plan
 
-T = TypeVar("T")
 _lock = threading.Lock()
 _loop: asyncio.AbstractEventLoop | None = None
 
 
-def _wait(work: Coroutine[Any, Any, T]) -> T:
+def _wait[T](work: Coroutine[Any, Any, T]) -> T:
     """Runs a coroutine on the SDK's thread. All schedulers share it, because gRPC polls on one event loop."""
     global _loop
     with _lock:
@@ -32,7 +31,7 @@ def _wait(work: Coroutine[Any, Any, T]) -> T:
         future.cancel()
 
 
-async def _value(read: Callable[[], T]) -> T:
+async def _value[T](read: Callable[[], T]) -> T:
     return read()
 
 
@@ -43,11 +42,11 @@ class Scheduler:
         self._inner = inner
 
     @classmethod
-    def connect(cls, masters: str | Sequence[str] | None, name: str, options: Options = Options()) -> "Scheduler":
+    def connect(cls, masters: str | Sequence[str] | None, name: str, options: Options = Options()) -> Scheduler:
         return cls(_wait(aio.Scheduler.connect(masters, name, options)))
 
     @classmethod
-    def standby(cls, masters: str | Sequence[str] | None, name: str, options: Options = Options()) -> "Scheduler":
+    def standby(cls, masters: str | Sequence[str] | None, name: str, options: Options = Options()) -> Scheduler:
         return cls(_wait(aio.Scheduler.standby(masters, name, options)))
 
     @property
@@ -59,13 +58,13 @@ class Scheduler:
         """A copy."""
         return _wait(_value(lambda: dict(self._inner.tasks)))
 
-    def __enter__(self) -> "Scheduler":
+    def __enter__(self) -> Scheduler:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         _wait(self._inner.__aexit__(kind))
 
-    def __iter__(self) -> "Scheduler":
+    def __iter__(self) -> Scheduler:
         return self
 
     def __next__(self) -> Event:
@@ -78,7 +77,7 @@ class Scheduler:
         """Returns None if there was no event within `timeout`."""
 
         async def wait() -> Event | None:
-            # Unlike wait_for before Python 3.12, this never drops a result that arrives with the timeout.
+            # Unlike wait_for, this returns a queued event even if the timeout is 0.
             task = asyncio.create_task(self._inner.next_event())
             try:
                 await asyncio.wait([task], timeout=timeout)

@@ -1,4 +1,4 @@
-//! Installation of the Debian and conda-forge packages that tests and benchmarks need.
+//! Installation of the Debian, conda-forge and PyPI packages that tests and benchmarks need.
 //!
 //! No service is started: servers are only unpacked under the target directory, and other packages are installed with the
 //! service manager switched off.
@@ -67,6 +67,24 @@ pub(crate) fn need(needed: &[Needed]) -> Result<()> {
         commands.iter().filter(|(_, it)| !it.is_empty()).map(|(how, it)| format!("{how} {}", it.join(" ")));
     ensure!(left.is_empty(), "missing: {}. {}", list.join(", "), Vec::from_iter(commands).join(". "));
     Ok(())
+}
+
+/// Installs `requirements` into a virtual environment under the target directory, and returns the directory of `program`.
+pub(crate) fn pip(program: &str, requirements: &[&str]) -> Result<PathBuf> {
+    // A change of version gets an environment of its own.
+    let dir = workspace::scratch(&format!("pip/{}", requirements.join("+").replace("==", "-")))?;
+    let bin = dir.join("bin");
+    if !bin.join(program).exists() {
+        ensure!(allowed(), "{program} is missing, and --no-install prevents its installation from PyPI");
+        let (mut create, mut install) = (Command::new("python3"), Command::new(bin.join("pip")));
+        create.args(["-m", "venv"]).arg(&dir);
+        install.args(["install", "--quiet"]).args(requirements);
+        for command in [create, install] {
+            let (ended, text) = process::text(command, LIMIT, Read::Both)?;
+            ensure!(ended.ok(), "cannot install {}: {text}", requirements.join(" "));
+        }
+    }
+    Ok(bin)
 }
 
 /// `PATH`, followed by the directories of administrators' tools and of the unpacked servers.

@@ -15,6 +15,8 @@ use crate::{api, install, java, tidy, workspace};
 pub(crate) const LIMIT: Limit = Limit::NONE;
 const DOWNLOAD_LIMIT: Duration = Duration::from_secs(20 * 60);
 const PYTHON_LIMIT: Duration = Duration::from_secs(120);
+/// From PyPI, because a distribution's mypy only parses the syntax of the distribution's Python.
+const MYPY: &str = "mypy==2.5.0";
 /// Compiles each file that it is given, and writes nothing.
 const COMPILE: &str = "import sys\nfor name in sys.argv[1:]: compile(open(name, 'rb').read(), name, 'exec')";
 pub(crate) const CLIPPY: [&str; 9] = [
@@ -98,12 +100,15 @@ fn python(report: &mut Report) -> Result<()> {
     let mut compile = python(&["-c", COMPILE]);
     compile.args(&files);
     command("Python compiles", compile, report)?;
-    if let Err(why) = install::need(&[("mypy", "mypy", "to check types in Python")]) {
-        skip("types in Python", &format!("{why:#}"), report);
-        return Ok(());
-    }
+    let bin = match install::pip("mypy", &[MYPY]) {
+        Ok(bin) => bin,
+        Err(why) => {
+            skip("types in Python", &format!("{why:#}"), report);
+            return Ok(());
+        }
+    };
     // The generated stubs and gRPC are not there.
-    let mut types = Command::new("mypy");
+    let mut types = Command::new(bin.join("mypy"));
     types.current_dir(workspace::root()).args(["--cache-dir=/dev/null", "--ignore-missing-imports"]);
     types.args(files.iter().filter(|file| !file.starts_with("tests")));
     command("types in Python", types, report)

@@ -4,7 +4,6 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
@@ -17,7 +16,7 @@ use crate::{install, workspace};
 pub(super) const GLIBC: &str = "2.28";
 const ZIGBUILD: &str = "cargo-zigbuild";
 /// From PyPI.
-const LINKER: [&str; 2] = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"];
+const LINKER: [&str; 2] = ["cargo-zigbuild==0.25.1", "ziglang==0.17.1"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Platform {
@@ -93,14 +92,7 @@ fn linker_path() -> Result<OsString> {
     if install::exists(ZIGBUILD) {
         return Ok(install::path());
     }
-    let dir = workspace::scratch("dist/linker")?;
-    let bin = dir.join("bin");
-    let advice = format!("the linker is missing: run `pip install {}`", LINKER.join(" "));
-    if install::allowed() {
-        tool(Command::new("python3").args(["-m", "venv"]).arg(&dir))
-            .and_then(|_| tool(Command::new(bin.join("pip")).args(["install", "--quiet"]).args(LINKER)))
-            .with_context(|| advice.clone())?;
-    }
-    ensure!(bin.join(ZIGBUILD).exists(), advice);
+    let bin = install::pip(ZIGBUILD, &LINKER)
+        .with_context(|| format!("the linker is missing: run `pip install {}`", LINKER.join(" ")))?;
     Ok(std::env::join_paths([bin].into_iter().chain(std::env::split_paths(&install::path())))?)
 }

@@ -64,7 +64,7 @@ class Driver(System):
 
     def prepare(self) -> None:
         if not self.pool:
-            self.client, detail = self.library("psycopg[binary]==3.2.9 psycopg-pool==3.2.6", "psycopg_pool"), self.show()
+            self.client, detail = self.library("psycopg[binary]==3.3.11 psycopg-pool==3.3.4", "psycopg_pool"), self.show()
             logging.getLogger("psycopg.pool").setLevel(logging.ERROR)
             with socket.create_server(("127.0.0.1", 0)) as probe:
                 port = str(probe.getsockname()[1])

@@ -20,7 +20,7 @@ class Driver(System):
 
     def prepare(self) -> None:
         if not self.password:
-            self.client, self.password = self.library("redis==5.2.1", "redis"), self.show()["secrets"]["password"]
+            self.client, self.password = self.library("redis==8.2.1", "redis"), self.show()["secrets"]["password"]
 
     @contextmanager
     def pool(self) -> Iterator[Any]:
