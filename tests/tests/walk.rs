@@ -17,7 +17,7 @@ use super::python::{done, interpreter, kept, online, repository};
 use super::{LIMIT, best, ran_on};
 
 /// The stock client; reflection is built into it.
-const CLIENT: &str = "@bufbuild/buf@1.75.0";
+const CLIENT: &str = "@bufbuild/buf@1.76.0";
 const INSTALL_LIMIT: Duration = Duration::from_secs(600);
 const WALK_LIMIT: Duration = Duration::from_secs(300);
 const MARK: &str = "@@step ";

@@ -31,7 +31,10 @@ pub(super) fn clock_library(dir: &Path) -> Result<PathBuf> {
     let (source, library) = (dir.join("clock.c"), dir.join("clock.so"));
     fs::write(&source, include_str!("clock.c"))?;
     run_tool(
-        Command::new("cc").args(["-shared", "-fPIC", "-O2", "-o"]).args([&library, &source]).arg("-ldl"),
+        Command::new("cc")
+            .args(["-std=gnu23", "-shared", "-fPIC", "-O2", "-o"])
+            .args([&library, &source])
+            .arg("-ldl"),
     )?;
     Ok(library)
 }

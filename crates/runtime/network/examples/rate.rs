@@ -22,7 +22,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let directory = tempfile::tempdir()?;
     let floor = directory.path().join("floor");
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/floor.c");
-    if !Command::new("cc").args(["-O2", "-o"]).args([floor.as_path(), Path::new(source)]).status()?.success()
+    if !Command::new("cc")
+        .args(["-std=gnu23", "-O2", "-o"])
+        .args([floor.as_path(), Path::new(source)])
+        .status()?
+        .success()
     {
         return Err("cc cannot compile floor.c".into());
     }

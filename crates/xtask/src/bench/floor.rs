@@ -150,7 +150,7 @@ pub(super) fn run(other: Option<&Path>) -> Result<bool> {
 pub(super) fn compile(source: &Path, name: &str, flags: &[&str]) -> Result<PathBuf> {
     let program = workspace::scratch(name)?;
     let mut command = Command::new("cc");
-    command.args(flags).arg("-o").arg(&program).arg(source);
+    command.arg("-std=gnu23").args(flags).arg("-o").arg(&program).arg(source);
     let (ended, text) = process::text(command, LIMIT, Read::Both)?;
     if !ended.ok() {
         bail!("cc {}: {}\n{text}", source.display(), ended.how());
