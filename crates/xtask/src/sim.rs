@@ -201,22 +201,22 @@ fn copy_dependencies(from: &Path, to: &Path) -> Result<()> {
     if to.exists() {
         return Ok(());
     }
-    // Fingerprints come last, so that cargo never trusts an interrupted copy.
-    for dir in ["deps", "build", ".fingerprint"] {
-        let is_wanted = |entry: &std::fs::DirEntry| {
-            let name = entry.file_name().to_string_lossy().into_owned();
-            !name.contains("proffer") && (dir != "deps" || name.starts_with("lib"))
-        };
-        let entries = std::fs::read_dir(from.join(dir)).into_iter().flatten().flatten();
-        let names: Vec<_> = entries.filter(is_wanted).map(|entry| entry.file_name()).collect();
-        if !names.is_empty() {
-            std::fs::create_dir_all(to.join(dir)).with_context(|| format!("create {}", to.display()))?;
-            let mut command = Command::new("cp");
-            command.current_dir(from.join(dir)).arg("-a").args(names).arg(to.join(dir));
-            finish(command).with_context(|| format!("copy compiled crates to {}", to.display()))?;
-        }
+    let entries = std::fs::read_dir(from.join("build")).into_iter().flatten().flatten();
+    let packages = entries.map(|entry| entry.path());
+    let packages: Vec<_> = packages
+        .filter(|it| it.file_name().is_some_and(|name| !name.to_string_lossy().starts_with("proffer")))
+        .collect();
+    if packages.is_empty() {
+        return Ok(());
     }
-    Ok(())
+    // Cargo would trust the fingerprints of an interrupted copy.
+    let partial = to.with_extension("partial");
+    std::fs::create_dir_all(partial.join("build"))
+        .with_context(|| format!("create {}", partial.display()))?;
+    let mut command = Command::new("cp");
+    command.arg("-a").args(packages).arg(partial.join("build"));
+    finish(command).with_context(|| format!("copy compiled crates to {}", partial.display()))?;
+    std::fs::rename(&partial, to).with_context(|| format!("create {}", to.display()))
 }
 
 /// Runs a command, whose output matters only if it fails.

@@ -155,7 +155,7 @@ mod tests {
     fn a_test_program_is_found_in_cargos_words() {
         let line = r#"{"reason":"compiler-artifact","package_id":"path+file:///r/crates/control-plane/wal#proffer-wal@0.1.0",
             "manifest_path":"/r/crates/control-plane/wal/Cargo.toml","target":{"kind":["lib"],"name":"proffer_wal",
-            "src_path":"/r/crates/control-plane/wal/src/lib.rs"},"profile":{"test":true},"executable":"/r/target/debug/deps/x-1"}"#;
+            "src_path":"/r/crates/control-plane/wal/src/lib.rs"},"profile":{"test":true},"executable":"/r/target/debug/build/x/1/out/x-1"}"#;
         let built = artifact(&line.replace('\n', "")).expect("an artifact");
         assert_eq!((built.package.as_str(), built.kind.as_str(), built.test), ("proffer-wal", "lib", true));
         assert_eq!(built.dir, Path::new("/r/crates/control-plane/wal"));

@@ -18,8 +18,8 @@ const IN_SIGHT: &str = "/opt";
 pub fn program(name: &str) -> PathBuf {
     let own = std::env::current_exe().expect("the test's own file");
     let dir = own.parent().expect("a directory");
-    // Tests lie in `deps`, one below the programs.
-    let dir = if dir.ends_with("deps") { dir.parent().unwrap_or_else(|| Path::new("/")) } else { dir };
+    // Cargo keeps a test in `build/PACKAGE/HASH/out`, below the programs.
+    let dir = dir.ancestors().nth(3).filter(|it| it.ends_with("build")).and_then(Path::parent).unwrap_or(dir);
     let path = std::env::var_os("PROFFER_BASELINE")
         .map_or_else(|| dir.join(name), |other| Path::new(&other).join(name));
     assert!(path.is_file(), "{} is not there: run `cargo build` in the repository first", path.display());

@@ -41,7 +41,7 @@ struct Ledger {
 
 /// Inserts rows all the time, so that each failure interrupts a busy server.
 async fn write(ledger: Arc<Mutex<Ledger>>) {
-    for row in 0..i32::MAX {
+    for row in 0..u64::MAX {
         let address = ledger.lock().unwrap().address.clone();
         if sql(&address, &format!("insert into rows values ({row})")).await.is_some() {
             ledger.lock().unwrap().committed.insert(row);

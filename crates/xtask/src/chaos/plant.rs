@@ -15,7 +15,7 @@ use crate::{process, workspace};
 const SCRIPT: &str = r#"
 root=$1 target=$2 patch=$3 out=$4
 shift 4
-exec 9< "$target/debug/.cargo-lock"
+exec 9< "$target/debug/.cargo-build-lock"
 flock 9
 mkdir "$out/overlay"
 mount -t tmpfs proffer-planted "$out/overlay"

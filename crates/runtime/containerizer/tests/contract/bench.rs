@@ -509,7 +509,7 @@ pub(crate) fn until(what: &str, mut is: impl FnMut() -> bool) {
 fn executor() -> PathBuf {
     let path = std::env::var_os("PROFFER_EXECUTOR").map(PathBuf::from).unwrap_or_else(|| {
         let own = std::env::current_exe().expect("own path");
-        own.parent().and_then(Path::parent).expect("target/debug/deps").join("proffer-executor")
+        own.ancestors().nth(5).expect("target/debug/build/PACKAGE/HASH/out").join("proffer-executor")
     });
     assert!(
         path.exists(),
