@@ -47,11 +47,12 @@ impl Rustdoc {
             .find(|it| it["target"]["name"] == name)
             .with_context(|| format!("find {name}"))?;
         let (target, package) = (&own["target"], &own["package_id"]);
-        let dir = Path::new(text(&own["filenames"][0])).with_file_name("");
         let mut rustdoc = command();
         rustdoc.args(["--cap-lints=allow", "--crate-type=lib", "--crate-name", name]);
         rustdoc.args(["--edition", text(&target["edition"]), text(&target["src_path"])]);
-        rustdoc.arg(format!("-Ldependency={}", dir.display()));
+        // Cargo gives each crate a directory of its own.
+        let dirs = self.libraries().filter_map(|it| Path::new(text(&it["filenames"][0])).parent());
+        rustdoc.args(dirs.map(|dir| format!("-Ldependency={}", dir.display())));
         rustdoc.args(array(&own["features"]).map(|feature| format!("--cfg=feature={feature}")));
         rustdoc.env("CARGO_PKG_VERSION", env!("CARGO_PKG_VERSION"));
         let built = self.messages.iter().filter(|it| it["package_id"] == *package);
