@@ -56,7 +56,11 @@ impl Failure {
             Self::Redirect(leader) => {
                 let scheme = if connection.is_encrypted() { "https" } else { "http" };
                 let path = parts.uri.path_and_query().map_or("", |path| path.as_str());
-                let location = [(header::LOCATION, format!("{scheme}://{leader}{path}"))];
+                // A path may hold UTF-8, which the conversion from a string refuses.
+                let location =
+                    header::HeaderValue::from_bytes(format!("{scheme}://{leader}{path}").as_bytes());
+                let Ok(location) = location else { return StatusCode::BAD_REQUEST.into_response() };
+                let location = [(header::LOCATION, location)];
                 (StatusCode::TEMPORARY_REDIRECT, location).into_response()
             }
             Self::OutcomeUnknown => {

@@ -254,7 +254,7 @@ fn response(Answer { head, body }: Answer) -> Response {
     *response.status_mut() = StatusCode::from_u16(head.status as u16).unwrap_or(StatusCode::BAD_GATEWAY);
     let headers = response.headers_mut();
     for pb::Header { name, value } in head.headers {
-        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::try_from(value)) {
+        if let (Ok(name), Ok(value)) = (HeaderName::try_from(name), HeaderValue::from_bytes(value.as_ref())) {
             headers.append(name, value);
         }
     }

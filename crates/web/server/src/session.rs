@@ -177,7 +177,7 @@ pub(super) fn field(form: &[u8], name: &str) -> String {
 }
 
 pub(super) fn lead_to(to: &str) -> Response {
-    let location = HeaderValue::try_from(to).unwrap_or(HeaderValue::from_static("/ui"));
+    let location = HeaderValue::from_bytes(to.as_bytes()).unwrap_or(HeaderValue::from_static("/ui"));
     (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 

@@ -238,7 +238,9 @@ impl Shared {
         }
         let manners = self.manners.lock().unwrap();
         if let Some(target) = &manners.redirect {
-            return (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, target.clone())]).into_response();
+            // A string must be ASCII, but servers send any bytes.
+            let target = header::HeaderValue::from_bytes(target.as_bytes()).unwrap();
+            return (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, target)]).into_response();
         }
         let Some(mut blob) = self.content.lock().unwrap().blobs.get(&digest).cloned() else {
             return StatusCode::NOT_FOUND.into_response();
