@@ -209,7 +209,8 @@ impl Root<'_> {
 
     /// The libraries of programs, and those libraries' libraries.
     fn libraries(&self, elves: &[PathBuf]) -> Result<()> {
-        let mut libraries = BTreeSet::new();
+        // The cache locates libraries outside the default directories, such as those of a newer compiler.
+        let mut libraries = BTreeSet::from([PathBuf::from("/etc/ld.so.cache")]);
         for some in elves.chunks(50) {
             let mut command = Command::new("ldd");
             command.args(some);

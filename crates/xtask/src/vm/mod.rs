@@ -223,7 +223,7 @@ fn short(built: &[Built]) -> Vec<Program<'_>> {
 /// The programs that tests start, where tests look for them: in the directory above their own.
 fn products(programs: &[Program<'_>]) -> Vec<PathBuf> {
     let mut dirs: Vec<&Path> =
-        programs.iter().filter_map(|program| program.built.program.ancestors().nth(2)).collect();
+        programs.iter().filter_map(|program| program.built.program.ancestors().nth(5)).collect();
     dirs.sort_unstable();
     dirs.dedup();
     // Only stories start more than the supervisor.
