@@ -58,7 +58,8 @@ pub(super) fn files(files: &[(&str, u32, &[u8])]) -> Vec<u8> {
 fn with_libraries(program: &Path) -> Vec<u8> {
     let said = Command::new("ldd").arg(program).output().expect("ldd").stdout;
     let said = String::from_utf8_lossy(&said);
-    let paths = said.split_whitespace().filter(|word| word.starts_with('/'));
+    // The cache locates libraries outside the default directories, such as those of a newer compiler.
+    let paths = said.split_whitespace().filter(|word| word.starts_with('/')).chain(["/etc/ld.so.cache"]);
     let read: Vec<(&str, Vec<u8>)> =
         paths.map(|path| (path.trim_start_matches('/'), fs::read(path).expect("a library"))).collect();
     let mut layer: Vec<(&str, u32, &[u8])> =

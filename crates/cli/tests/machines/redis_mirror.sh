@@ -5,6 +5,8 @@ repository=mirror/v2/library/redis
 cp "$(command -v redis-check-rdb)" root/bin/redis-server
 cp "$(command -v redis-cli)" "$(command -v busybox)" root/bin
 ldd root/bin/* 2>/dev/null | grep -oE '\s/\S+' | sort -u | xargs cp --dereference --parents -t root
+# The cache locates libraries outside the default directories, such as those of a newer compiler.
+cp --parents /etc/ld.so.cache root
 for program in sh awk df rm; do ln -s busybox root/bin/$program; done
 echo redis:x:999:999::/data:/bin/sh >root/etc/passwd
 tar -C root -cf layer .

@@ -333,10 +333,16 @@ fn after_an_upgrade_new_launches_go_to_the_new_program() {
     assert_eq!(bench.spec(&Program::Gate(0)).instance, old.instance);
     // Another one by its build id.
     let id = proffer_launcher::build_id(&new).expect("a build id");
-    let id = (0..id.len()).step_by(2).map(|at| u8::from_str_radix(&id[at..at + 2], 16).expect("hexadecimal"));
-    let id = id.collect::<Vec<_>>();
-    let at = program.windows(id.len()).position(|part| part == id).expect("its note");
-    program[at] ^= 1;
+    if id.starts_with("file-") {
+        // Not every compiler asks its linker for a build id. The file's hash then names the program.
+        program.push(0);
+    } else {
+        let id =
+            (0..id.len()).step_by(2).map(|at| u8::from_str_radix(&id[at..at + 2], 16).expect("hexadecimal"));
+        let id = id.collect::<Vec<_>>();
+        let at = program.windows(id.len()).position(|part| part == id).expect("its note");
+        program[at] ^= 1;
+    }
     std::fs::remove_file(&new).expect("removed");
     std::fs::write(&new, program).expect("written");
     std::fs::set_permissions(&new, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("executable");

@@ -124,6 +124,8 @@ fn install(layer: &Path) {
         .collect::<Vec<_>>();
     libraries.sort_unstable();
     libraries.dedup();
+    // The cache locates libraries outside the default directories, such as those of a newer compiler.
+    libraries.push("/etc/ld.so.cache");
     // By other processes: see `copy_program`.
     let copied = Command::new("cp").arg("-Lt").arg(layer.join("usr/bin")).args(&programs).status();
     assert!(copied.expect("cp starts").success(), "programs");
