@@ -220,7 +220,7 @@ fn short(built: &[Built]) -> Vec<Program<'_>> {
     SHORT.into_iter().filter_map(find).collect()
 }
 
-/// The programs that tests start, where tests look for them: in the directory above their own.
+/// The programs that tests start, where tests look for them: above their own directory, `build/PACKAGE/HASH/out`.
 fn products(programs: &[Program<'_>]) -> Vec<PathBuf> {
     let mut dirs: Vec<&Path> =
         programs.iter().filter_map(|program| program.built.program.ancestors().nth(5)).collect();
