@@ -179,7 +179,8 @@ fn who_joins_cannot_be_robbed_on_the_way() {
         };
         let mut joins = 0;
         while !ended() {
-            let idle = Options { env: "PROFFER_PROBE=idle", ..options };
+            let idle =
+                Options { env: "PROFFER_PROBE=idle\nLD_LIBRARY_PATH=/mnt/proffer/executor", ..options };
             // The last ones find it ending.
             let Ok((joined, output)) = start_joined(&container, &PROBE, None, &idle) else { continue };
             joins += 1;

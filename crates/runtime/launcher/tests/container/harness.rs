@@ -290,6 +290,11 @@ impl Probes {
     pub(crate) fn new(name: &str) -> Self {
         let dir = Sandboxed::new(&format!("probes-{name}"), 0);
         copy_program(std::env::current_exe().expect("this program"), dir.dir.join("probe"));
+        // For a probe that must open nothing in the compiler's directory.
+        let maps = fs::read_to_string("/proc/self/maps").expect("its mappings");
+        if let Some(library) = maps.split_whitespace().find(|word| word.contains("/libgcc_s")) {
+            copy_program(library, dir.dir.join("libgcc_s.so.1"));
+        }
         for path in [&dir.dir, &dir.dir.join("probe")] {
             fs::set_permissions(path, fs::Permissions::from_mode(0o755)).expect("for all");
         }

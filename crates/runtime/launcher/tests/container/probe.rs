@@ -121,16 +121,12 @@ fn look_at(pid: i32) {
         }
     };
     program("plainly");
-    static OWN_MAPS: std::sync::OnceLock<String> = std::sync::OnceLock::new();
-    let own_maps = OWN_MAPS.get_or_init(|| fs::read_to_string("/proc/self/maps").unwrap_or_default());
     for fd in fs::read_dir(format!("{dir}/fd")).into_iter().flatten().flatten() {
         let Ok(target) = fs::read_link(fd.path()) else { continue };
         let text = target.to_string_lossy();
         let harmless =
             ["pipe:", "/proc/", "/lib", "/usr", "/etc", "/t/", "/mnt/proffer/executor", "/dev/null"];
-        // The joined probe's loader opens the libraries that this one has mapped, wherever the compiler keeps them.
-        let is_own_library = text.contains(".so") && own_maps.lines().any(|line| line.ends_with(&*text));
-        if !is_own_library && !harmless.iter().any(|start| text.starts_with(start)) {
+        if !harmless.iter().any(|start| text.starts_with(start)) {
             println!("GOT the descriptor {text}");
         }
     }
