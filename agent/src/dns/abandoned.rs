@@ -13,6 +13,8 @@ use crate::dns::Shared;
 use crate::dns::proxy::connect;
 
 const PERIOD: Duration = Duration::from_secs(2);
+/// While a machine is down, a failover may be near, and its clients wait for their connections to end.
+const ALERT_PERIOD: Duration = Duration::from_millis(500);
 /// Long enough for two retransmitted SYNs.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -44,12 +46,15 @@ impl Watchers {
     async fn watch(self, path: Path, state: Shared) {
         let (from, (slot, port), backend) = path;
         loop {
-            sleep(PERIOD).await;
+            let period = if state.read().zone.lost.is_empty() { PERIOD } else { ALERT_PERIOD };
+            sleep(period).await;
             let backends = state.read().zone.backends(from, slot, port);
             let is_member = state.read().zone.networks.of(backend.ip()).is_some();
+            let is_lost = || state.read().zone.lost_addresses().contains(&backend.ip());
             let is_abandoned = !(backends.is_empty() || backends.contains(&backend))
-                && (timeout(PROBE_TIMEOUT, connect(backend, is_member, &state)).await.ok())
-                    .is_none_or(|it| it.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable));
+                && (is_lost()
+                    || (timeout(PROBE_TIMEOUT, connect(backend, is_member, &state)).await.ok())
+                        .is_none_or(|it| it.is_err_and(|error| error.kind() == ErrorKind::HostUnreachable)));
             let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             if is_abandoned || all[&path].is_closed() {
                 return drop(all.remove(&path));
