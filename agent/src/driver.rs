@@ -379,6 +379,7 @@ impl Driver {
             News::Resolved { launch, digest } => self.core.on_image_resolved(launch, digest),
             News::Making { launch, message } => self.core.on_making(launch, message),
             News::Networks(underlay) => self.core.on_networks(underlay),
+            News::Isolated(is_isolated) => self.core.on_isolated(is_isolated),
             News::Encryption(report) => self.core.on_encryption(report),
             News::Made { launch, need, made } => {
                 if let crate::make::Made::Attachment(named) = &made {

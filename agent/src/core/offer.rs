@@ -90,6 +90,12 @@ impl Core {
         self.report_conditions();
     }
 
+    /// Most other nodes have stopped responding through the tunnel, or respond again.
+    pub fn on_isolated(&mut self, is_isolated: bool) {
+        self.info.conditions.isolated = is_isolated;
+        self.report_conditions();
+    }
+
     /// The node has other keys, has completed a step of the overlay's encryption, or has found a fault in it.
     pub fn on_encryption(&mut self, report: Report) {
         self.info.conditions.encryption = report;
@@ -101,6 +107,7 @@ impl Core {
         if reported.firewall_drops != current.firewall_drops
             || reported.low_disk != current.low_disk
             || reported.underlay != current.underlay
+            || reported.isolated != current.isolated
             || reported.encryption != current.encryption
             || reported.missing_features != current.missing_features
             || self.offered.features != self.info.features

@@ -48,7 +48,8 @@ fn an_agent_with_fewer_resources_than_are_held_offers_the_rest() {
 
 #[test]
 fn a_changed_condition_is_reported_once() {
-    let changes: [fn(&mut Core); 4] = [
+    let changes: [fn(&mut Core); 5] = [
+        |core| core.on_isolated(true),
         |core| core.on_low_disk(Some("/work")),
         |core| core.on_firewall(vec![Chain::new("ufw", "ip", "filter", "FORWARD")]),
         |core| core.on_networks(Underlay { mtu: Some(9_000), ..Underlay::default() }),

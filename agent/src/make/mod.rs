@@ -65,6 +65,8 @@ pub enum News {
     Volumes(volumes::Event),
     /// What named networks need to know of the node, as attributes.
     Networks(proffer_types::agent::Underlay),
+    /// Whether most other nodes do not respond through the tunnel.
+    Isolated(bool),
     /// The node's part in their encryption.
     Encryption(proffer_types::network::encryption::Report),
 }

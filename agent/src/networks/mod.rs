@@ -89,7 +89,7 @@ impl Networks {
         news: mpsc::UnboundedSender<News>,
     ) -> Self {
         let networks = Self { cni: Some(Arc::new(cni)), ..Self::default() };
-        tokio::spawn(paths::watch(networks.installed.subscribe(), discovery.clone()));
+        tokio::spawn(paths::watch(networks.installed.subscribe(), discovery.clone(), news.clone()));
         tokio::spawn(networks.clone().follow(Arc::new(options), discovery, keys, news));
         networks
     }

@@ -80,12 +80,14 @@ fn agent(row: AgentRow, contact: Contact, reservations: &[&Reservation], volumes
     let held = |it: &&Reservation| {
         Some((Holder::of(Role::new(&it.role).ok()?, &it.labels)?, amounts(&it.resources)))
     };
+    let conditions = legacy::agent::conditions(&row.attributes);
     Agent {
         id: row.id,
         address: row.address.map_or_else(|| row.hostname.clone(), |address| address.to_string()),
         host: row.hostname,
         attributes: attributes(&row.attributes),
-        problem: legacy::agent::conditions(&row.attributes).cannot_start_tasks,
+        problem: conditions.cannot_start_tasks,
+        isolated: conditions.isolated,
         consents: legacy::agent::consents(&row.features),
         features: Some(row.features),
         uncontained: !row.isolation.starts_with("linux"),

@@ -27,6 +27,8 @@ pub struct Conditions {
     /// The chains that drop container traffic.
     pub firewall_drops: Vec<Chain>,
     pub underlay: Underlay,
+    /// Most other nodes do not respond through the tunnel, although it reaches the leader.
+    pub isolated: bool,
     /// Its part in the encryption of named networks.
     pub encryption: encryption::Report,
 }

@@ -25,6 +25,8 @@ const FIREWALL: &str = "firewall_drops";
 const MTU: &str = "network_mtu";
 const OVERLAPS: &str = "network_overlaps";
 const FAILURE: &str = "network_failure";
+const ISOLATED: &str = "network_isolated";
+const ISOLATED_TEXT: &str = "most other nodes do not respond through the tunnel";
 const PRIVILEGED: &str = "privileged";
 const DEVICE: &str = "device:";
 
@@ -57,15 +59,16 @@ impl AgentInfo {
 
 /// Whether released programs read a condition from an attribute with this name.
 pub fn is_reserved(name: &str) -> bool {
-    [CANNOT_START, LOW_DISK, HOLD_MORE, WITHHELD, FIREWALL, MTU, OVERLAPS, FAILURE].contains(&name)
+    [CANNOT_START, LOW_DISK, HOLD_MORE, WITHHELD, FIREWALL, MTU, OVERLAPS, FAILURE, ISOLATED].contains(&name)
         || name.starts_with(DEVICE_PROBLEM)
         || name.starts_with(MISSING_FEATURE)
 }
 
 /// Whether the log has fields for all of an agent's conditions at this cluster version.
 pub fn fits_fields(info: &AgentInfo, level: u32) -> bool {
-    let Conditions { missing_features, low_disk, encryption, .. } = &*info.conditions;
-    let is_old = missing_features.is_empty() && low_disk.is_none() && *encryption == Report::default();
+    let Conditions { missing_features, low_disk, isolated, encryption, .. } = &*info.conditions;
+    let is_old =
+        missing_features.is_empty() && low_disk.is_none() && !isolated && *encryption == Report::default();
     level >= if is_old { level::V0_5 } else { level::V0_6 }
 }
 
@@ -153,6 +156,7 @@ pub fn conditions(attributes: &Attributes) -> Conditions {
             overlaps: list(OVERLAPS, " ").filter_map(|word| word.parse().ok()).collect(),
             failure: text(FAILURE).cloned(),
         },
+        isolated: attributes.contains_key(ISOLATED),
         encryption: Report::default(),
     }
 }
@@ -167,6 +171,7 @@ fn attributes(conditions: &Conditions) -> Attributes {
         (FIREWALL, join(conditions.firewall_drops.iter().map(|chain| chain.parts().join(" ")), "; ")),
         (OVERLAPS, join(overlaps.iter().map(ToString::to_string), " ")),
         (FAILURE, failure.clone()),
+        (ISOLATED, conditions.isolated.then(|| ISOLATED_TEXT.to_owned())),
     ];
     let devices = conditions.device_problems.iter().zip(device_problem_names());
     texts

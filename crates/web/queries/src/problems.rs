@@ -118,6 +118,12 @@ fn agents(view: &View, now_ms: u64) -> Vec<Problem> {
     all
 }
 
+/// Otherwise their failure is why a node cannot reach them.
+fn are_most_others_up(view: &View) -> bool {
+    let agents = || view.registry.agents();
+    agents().filter(|it| it.is_silent()).count() * 2 < agents().count() - 1
+}
+
 fn of_agent(view: &View, agent: &Agent, now_ms: u64) -> Vec<Problem> {
     let (host, conditions, mut found) = (agent.info.hostname.as_str(), &agent.info.conditions, Vec::new());
     // Several agents can have one host name, as when a machine has joined again.
@@ -187,6 +193,13 @@ fn of_agent(view: &View, agent: &Agent, now_ms: u64) -> Vec<Problem> {
         let problem =
             problem(kind::AGENT_ENCRYPTION, Severity::Critical, "cannot send encrypted traffic to all nodes");
         found.push(problem.because(&cause, &format!("To repair it, {}", first.remedy)));
+    } else if conditions.isolated && !agent.is_silent() && are_most_others_up(view) {
+        let cause =
+            "Most other nodes do not respond to its pings through the tunnel, although it reaches the leader";
+        let problem = problem(kind::AGENT_ISOLATED, Severity::Critical, "is cut off from named networks");
+        found.push(
+            problem.because(cause, "`proffer network check` names the paths that fail, and the port to open"),
+        );
     }
     found
 }

@@ -18,6 +18,7 @@ pub mod kind {
     pub const AGENT_DISK_SPACE: &str = "agent_disk_space";
     pub const AGENT_DEVICES: &str = "agent_devices";
     pub const AGENT_FIREWALL: &str = "agent_firewall";
+    pub const AGENT_ISOLATED: &str = "agent_isolated";
     pub const AGENT_ENCRYPTION: &str = "agent_encryption";
     pub const AGENT_DRAINING: &str = "agent_draining";
     pub const VOLUME_UNAVAILABLE: &str = "volume_unavailable";
@@ -28,6 +29,7 @@ pub mod kind {
     pub const PROVIDER_FAILING: &str = "provider_failing";
     pub const DAEMON_UNAVAILABLE: &str = "daemon_unavailable";
     pub const SERVICE_UNHEALTHY: &str = "service_unhealthy";
+    pub const SERVICE_MAY_OVERLAP: &str = "service_may_overlap";
     pub const SERVICE_NOT_SPREAD: &str = "service_not_spread";
     pub const PROJECT_INCOMPLETE: &str = "project_incomplete";
     pub const PACKAGE_UNHEALTHY: &str = "package_unhealthy";

@@ -76,6 +76,7 @@ pub(super) fn conditions(
         missing_features: missing.into_iter().collect(),
         firewall_drops: given.firewall_drops.iter().map(chain).collect(),
         underlay: Underlay { mtu: given.network_mtu, overlaps, failure },
+        isolated: given.network_isolated,
         encryption: super::encryption::report(
             given.encryption.unwrap_or_default(),
             &at.field("encryption"),

@@ -31,6 +31,7 @@ pub(super) fn conditions(given: &Conditions) -> pb::AgentConditions {
         network_mtu: given.underlay.mtu,
         network_overlaps: given.underlay.overlaps.iter().map(ToString::to_string).collect(),
         network_failure: given.underlay.failure.clone(),
+        network_isolated: given.isolated,
         encryption: super::encryption::report(&given.encryption),
     }
 }

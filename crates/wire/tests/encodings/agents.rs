@@ -158,13 +158,16 @@ fn missing_features_are_attributes_until_the_upgrade() {
 }
 
 #[test]
-fn a_low_disk_is_an_attribute_until_the_upgrade() {
-    let mut info = typed();
-    info.conditions.low_disk = Some("/var/lib/proffer/agent".into());
-    assert_eq!(received(info.clone(), |_| {}), Ok(info.clone()));
-    for level in [level::V0_4, level::V0_5, level::V0_6] {
-        let bytes = logged(info.clone(), level);
-        assert_eq!(read(&bytes), info);
-        assert_eq!(String::from_utf8_lossy(&bytes).contains("low_disk_space"), level < level::V0_6);
+fn newer_conditions_are_attributes_until_the_upgrade() {
+    let (mut low, mut isolated) = (typed(), typed());
+    low.conditions.low_disk = Some("/var/lib/proffer/agent".into());
+    isolated.conditions.isolated = true;
+    for (info, attribute) in [(low, "low_disk_space"), (isolated, "network_isolated")] {
+        assert_eq!(received(info.clone(), |_| {}), Ok(info.clone()));
+        for level in [level::V0_4, level::V0_5, level::V0_6] {
+            let bytes = logged(info.clone(), level);
+            assert_eq!(read(&bytes), info);
+            assert_eq!(String::from_utf8_lossy(&bytes).contains(attribute), level < level::V0_6);
+        }
     }
 }

@@ -36,6 +36,8 @@ pub struct Agent {
     pub lent: Quantities,
     /// The volumes that tasks can mount there now.
     pub volumes: BTreeSet<String>,
+    /// Whether most other nodes do not respond to it through the tunnel.
+    pub isolated: bool,
     pub disconnected: bool,
     pub contact: Contact,
     /// Whether it has been disconnected for longer than the masters' timeout.
