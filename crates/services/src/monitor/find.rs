@@ -134,6 +134,13 @@ impl<'a> Finder<'a> {
                 problem(kind::SERVICE_UNHEALTHY, Severity::Warning, "is unstable").because(&cause, &history),
             );
         }
+        if let Some(cause) = proffer_deployments::overlap(service, actual) {
+            let remedy = "Switch that machine off, and run `proffer agent gone`. With the unreachableStrategy `disabled`, a service waits for that";
+            return Some(
+                problem(kind::SERVICE_MAY_OVERLAP, Severity::Warning, "may run twice")
+                    .because(&cause, remedy),
+            );
+        }
         let cause = format!("All {} instances are on {}", row.instances, row.only_host.as_ref()?);
         let problem = problem(kind::SERVICE_NOT_SPREAD, Severity::Notice, "runs on one machine");
         Some(problem.because(&cause, &format!("`proffer service restart {id}` spreads them")))

@@ -41,15 +41,20 @@ fn min_healthy_ms(spec: &Spec) -> u64 {
     }
 }
 
-/// Whether a replacement may start while the instance is possibly still running.
-pub(crate) fn is_replaced_early(spec: &Spec) -> bool {
+/// Whether its upgrade strategy says that an additional instance does harm.
+pub(crate) fn forbids_overlap(spec: &Spec) -> bool {
     let strategy = spec.upgrade_strategy();
     let stops_first =
         strategy.maximum_over_capacity.mul_ceil(1) == 0 && strategy.minimum_health_capacity.mul_floor(1) == 0;
     // In a project, these stop first only because two instances on one node would need the same port.
     let is_for_port =
         spec.settings().project.is_some() && (spec.network_of().is_some() || spec.has_fixed_host_port());
-    (!stops_first || is_for_port)
+    stops_first && !is_for_port
+}
+
+/// Whether a replacement may start while the instance is possibly still running.
+pub(crate) fn is_replaced_early(spec: &Spec) -> bool {
+    !forbids_overlap(spec)
         && spec.unreachable_strategy() == UnreachableStrategy::default()
         && spec.sizing() != Sizing::PerAgent
         && !spec.is_resident()

@@ -1,9 +1,9 @@
 //! Why a service is not at its target: one cause, the first that holds.
 
 use proffer_marathon::status::{Cause, Explanation};
-use proffer_marathon::{PathId, Spec, Version};
+use proffer_marathon::{PathId, Service, Spec, Version};
 
-use crate::assess::{Assessment, Member, Mode, assess};
+use crate::assess::{Assessment, Member, Mode, assess, forbids_overlap};
 use crate::changes::some_of;
 use crate::desired::Suspect;
 use crate::instance::Fitness;
@@ -28,10 +28,19 @@ pub fn explain(desired: &Desired, actual: &Actual, id: &PathId, now: u64) -> Exp
         .chain(anonymous)
         .chain(service.drain_note())
         .chain(service.move_note())
+        .chain(service.target.and_then(|it| overlap(it, actual)))
     {
         append(&mut explanation, &note);
     }
     explanation
+}
+
+/// Says so if an unreachable instance was replaced, although the service must not have an additional one.
+pub fn overlap(service: &Service, actual: &Actual) -> Option<String> {
+    let instances = || actual.instances(service.id()).filter(|it| !it.state().is_terminal());
+    let host = actual.cluster().host(instances().find(|it| it.unreachable_ms().is_some())?.agent);
+    (forbids_overlap(&service.spec) && instances().count() > service.spec.instances() as usize)
+        .then(|| format!("The unreachable instance on {host} may still run beside its replacement."))
 }
 
 fn append(explanation: &mut Explanation, note: &str) {

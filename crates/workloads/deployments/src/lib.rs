@@ -50,7 +50,7 @@ pub use changes::{DEPLOYMENTS_MAX, Refusal, Request};
 pub use deployment::{Action, Change, Deployment, Ended, Notice, Step, StepAction};
 pub use desired::Desired;
 pub use display::{progress, status, summary};
-pub use explain::explain;
+pub use explain::{explain, overlap};
 pub use ids::{InstanceId, TaskId};
 pub use instance::{Failure, Instance, Report, Route, Stop, Task};
 pub use mounts::Group;

@@ -273,3 +273,20 @@ fn the_instances_of_a_dead_machine_do_not_keep_the_others_from_spreading() {
     cluster.wait(15 * MINUTE);
     assert_eq!(cluster.spread()[1..], [2, 2]);
 }
+
+#[test]
+fn a_possible_second_copy_of_a_service_that_stops_first_is_named() {
+    for (more, is_named) in [(strategy(0.0, 0.0), true), (json!({}), false)] {
+        let mut cluster = Cluster::new(2, 8);
+        cluster.deploy(app("/a", "v1", 1, more));
+        let agent = cluster.tasks.values().next().unwrap().status.agent.0 as usize;
+        cluster.set_unreachable(agent, true);
+        cluster.wait(MINUTE);
+        assert_eq!(cluster.launched.len(), 2);
+        let message = cluster.why("/a").message;
+        assert_eq!(message.contains(&format!("on n{agent} may still run")), is_named, "{message}");
+        cluster.set_unreachable(agent, false);
+        cluster.wait(MINUTE);
+        assert_eq!(cluster.why("/a").message, "It is at its target.");
+    }
+}
