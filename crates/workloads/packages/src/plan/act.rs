@@ -189,7 +189,7 @@ impl<'a> Actor<'a, '_> {
         let checking = survey.unchecked(id).map(|task| self.hook(id, HookKind::BeforeUpdate, task));
         let refreshing = survey.unrefreshed(id).map(|task| self.hook(id, HookKind::Refresh, task));
         let cleaning = survey.cleaning(id).map(|task| self.hook(id, HookKind::CleanUp, task));
-        let held = survey.eviction(id).and_then(Result::err).or_else(|| {
+        let held = survey.why_not_switched(id).or_else(|| survey.eviction(id)?.err()).or_else(|| {
             survey.why_not_updated(
                 self.turn
                     .blocker

@@ -2,7 +2,7 @@
 //!
 //! A stop is stored as a new epoch, in which the pod is not proven. That keeps its peers running, also after a failover.
 
-use proffer_cluster::DrainStage;
+use proffer_cluster::{Agent, DrainStage};
 
 use crate::plan::copies::{Data, Replication};
 use crate::plan::installation::{Goal, Pod};
@@ -138,6 +138,13 @@ impl<'a> Survey<'a> {
         }
     }
 
+    /// Names a restarting agent with tasks. They learn of no new address until it is back, so a planned move would cut them off.
+    pub(crate) fn outdated_clients(&self) -> Option<String> {
+        let has_tasks = |it: &Agent| !(it.draining || (it.lent.is_empty() && it.reserved.is_empty()));
+        let host = &self.actual.cluster.agents().find(|it| it.is_restarting() && has_tasks(it))?.host;
+        Some(format!("clients on {host} learn no new address until its stopped agent is back or unreachable"))
+    }
+
     /// Why an update leaves this serving pod running, although it is its turn.
     pub(crate) fn why_not_updated(&self, id: &'a PodId) -> Option<String> {
         let installation = self.installation;
@@ -148,7 +155,9 @@ impl<'a> Survey<'a> {
             && installation.pods[id].release != installation.target
             && self.serves_with(id, self.partners(id).count());
         let stopped = self.partners(id).find(|(_, pod)| is_tolerant && pod.goal == Goal::Stop);
-        let why = self.obstacle(id).or_else(|| Some(format!("{} is stopped", stopped?.0)))?;
+        let why = self.obstacle(id).or_else(|| Some(format!("{} is stopped", stopped?.0)));
+        // In a named network, each task has another address.
+        let why = why.or_else(|| installation.network.as_ref().and_then(|_| self.outdated_clients()))?;
         Some(format!("its update waits, because {why}; `upgrade --force` stops it regardless"))
     }
 }

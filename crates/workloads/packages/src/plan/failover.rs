@@ -5,11 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use proffer_cluster::Agent;
 use proffer_types::agent::Contact;
 
 use crate::plan::actual::Task;
 use crate::plan::copies::{CUT_OFF_FAILOVER_MS, Data};
 use crate::plan::format::HookKind;
+use crate::plan::leaders::Leader;
 use crate::plan::{Installation, PodId, Survey, TaskName, TaskState};
 
 /// How long a leader's agent may restart if the follower reads a shared log, and so stays ready without the leader.
@@ -44,19 +46,40 @@ impl<'a> Survey<'a> {
     pub(crate) fn is_lost(&self, name: &TaskName) -> bool {
         let agent = self.actual.tasks.get(name).and_then(|task| self.actual.cluster.agent(task.agent));
         let is_abandoned = || self.abandoned_at(name).is_some_and(|at_ms| at_ms <= self.now);
-        agent.is_some_and(|it| it.unreachable || it.contact == Contact::Missing || is_abandoned())
+        let is_missing = |it: &Agent| it.unreachable || it.contact == Contact::Missing;
+        agent.is_some_and(|it| (is_missing(it) && (it.draining || !self.is_followed(name))) || is_abandoned())
             && self.installation.fails_over(&name.pod.kind)
     }
 
-    /// When a leader counts as lost although its agent has announced a restart, as it also does when its machine shuts down.
+    /// Whether a follower shows that this leader still serves. Replacing it would cut off the clients on its machine, which learn
+    /// of no successor without their agent. An order to stop the leader or to promote the follower overrules that.
+    fn is_followed(&self, name: &TaskName) -> bool {
+        let installation = self.installation;
+        let stays = |it: &Leader| it.confirmed && it.successor.is_none() && it.task == name.to_string();
+        installation.leaders.get(&name.pod.kind).is_some_and(stays)
+            && self.task(&name.pod).is_some_and(|(own, _)| own == name)
+            && installation.peers(&name.pod).any(|(id, pod)| {
+                pod.data.is_current()
+                    && self.ready(id).is_some()
+                    && installation.definition(id).0.ready_while_following
+            })
+    }
+
+    /// When a leader counts as lost although its agent is not silent: it has announced a restart, as it also does when its machine
+    /// shuts down, or the other nodes cannot reach its machine.
     pub(crate) fn abandoned_at(&self, name: &TaskName) -> Option<u64> {
         let (installation, kind) = (self.installation, &name.pod.kind);
         let agent = self.actual.tasks.get(name)?.agent;
-        self.actual.cluster.agent(agent).filter(|it| it.is_restarting() && installation.fails_over(kind))?;
-        installation.leaders.get(kind).filter(|it| it.index == name.pod.index)?;
+        let is_restarting =
+            self.actual.cluster.agent(agent).filter(|it| it.is_restarting() || it.isolated)?.is_restarting();
+        installation
+            .leaders
+            .get(kind)
+            .filter(|it| it.index == name.pod.index && installation.fails_over(kind))?;
         let followers = installation.peers(&name.pod).filter(|(_, pod)| pod.data.is_current());
         let times = followers.filter_map(|(id, _)| match self.task(id)? {
-            (_, task) if installation.has_shared_log(kind) && !self.is_away(task) => {
+            (_, task) if !is_restarting && self.actual.cluster.agent(task.agent)?.isolated => None,
+            (_, task) if is_restarting && installation.has_shared_log(kind) && !self.is_away(task) => {
                 Some(self.actual.away_since_ms.get(&agent)? + SHARED_LOG_RESTART_MS)
             }
             (_, task) => Some(task.unready_since_ms? + CUT_OFF_FAILOVER_MS),

@@ -132,6 +132,7 @@ pub(crate) struct PodType {
     pub shared_log: Option<bool>,
     pub quorum: bool,
     pub failover: Option<Scalar>,
+    pub ready_while_following: bool,
     pub keep_lead: bool,
     pub keep_ports: bool,
 }
@@ -453,6 +454,9 @@ impl PodType {
         }
         if (self.failover.is_some() || self.keep_lead) && !self.synchronous {
             return Err("`failover` and `keep_lead` need `synchronous`".into());
+        }
+        if self.ready_while_following && (self.wait_for.is_none() || self.ready.is_none()) {
+            return Err("`ready_while_following` needs `ready` and `wait_for`".into());
         }
         if self.wait_for.is_some() != (self.failover.is_some() && self.shared_log != Some(true)) {
             return Err(

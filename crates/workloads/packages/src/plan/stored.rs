@@ -40,12 +40,16 @@ impl Installation {
             ));
         }
         let mut types = self.releases.values().flat_map(|release| release.plan.pod.values());
-        match types
-            .any(|it| !it.follower_env.is_empty() || it.backup_dir.is_some() || it.backup_after.is_some())
-        {
-            true => {
-                Some(("plans with `follower_env`, `backup` or `backup_after`", proffer_types::level::V0_6))
-            }
+        match types.any(|it| {
+            !it.follower_env.is_empty()
+                || it.backup_dir.is_some()
+                || it.backup_after.is_some()
+                || it.ready_while_following
+        }) {
+            true => Some((
+                "plans with `follower_env`, `ready_while_following`, `backup` or `backup_after`",
+                proffer_types::level::V0_6,
+            )),
             false => Some((self.unknown_to_0_4()?, proffer_types::level::V0_5)),
         }
     }

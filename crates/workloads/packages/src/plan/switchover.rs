@@ -40,6 +40,19 @@ impl<'a> Survey<'a> {
         }
     }
 
+    fn is_handing_over(&self, leader: &PodId) -> bool {
+        self.installation.leaders[&leader.kind].successor.is_some() || self.is_leaving(leader)
+    }
+
+    /// Why this leader keeps the lead for now, although it is to hand it over.
+    pub(crate) fn why_not_switched(&self, id: &PodId) -> Option<String> {
+        self.leader(&id.kind)
+            .filter(|(task, _)| task.pod == *id && self.is_handing_over(id) && self.is_led(&id.kind))?;
+        let has_vip = self.installation.release().plan.endpoints.values().any(|it| it.leader_vip.is_some());
+        let why = self.outdated_clients().filter(|_| has_vip || self.installation.network.is_some())?;
+        Some(format!("its switchover waits, because {why}"))
+    }
+
     /// The follower for which the running leader is to stop.
     pub(crate) fn successor(&self, kind: &str) -> Option<&'a TaskName> {
         let (leader, _) = self.leader(kind)?;
@@ -50,7 +63,9 @@ impl<'a> Survey<'a> {
             Some(index) if index != id.index => None,
             Some(_) if !self.is_led(kind) => self.electable(id),
             _ if self.takeover_at(id).is_some_and(|at_ms| at_ms <= self.now) => self.electable(id),
-            _ => self.ready(id).filter(|_| named.is_some() || self.is_leaving(&leader.pod)),
+            _ => self.ready(id).filter(|_| {
+                self.is_handing_over(&leader.pod) && self.why_not_switched(&leader.pod).is_none()
+            }),
         });
         tasks.min_by_key(|task| self.failures(&task.pod, HookKind::Follows))
     }

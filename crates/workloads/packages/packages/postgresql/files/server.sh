@@ -200,7 +200,8 @@ END
     # A point-in-time recovery leaves its settings behind, and a start after a crash or as a standby would obey them.
     [ -e "$PGDATA/recovery.signal" ] ||
         flags+=(--recovery_target{,_lsn,_name,_time,_xid}= --{restore,recovery_end,archive_cleanup}_command=)
-    flags+=(-c wal_receiver_timeout=10s -c wal_receiver_status_interval=2s)
+    # A failover waits for the standby to lose its primary, so this is less than the 10 s that the masters take.
+    flags+=(-c wal_receiver_timeout=8s -c wal_receiver_status_interval=2s)
     flags+=(-c listen_addresses="$HOST" -c port="$PGPORT" -c unix_socket_directories="$run" -c hba_file="$run/pg_hba.conf")
     flags+=(-c hot_standby=on -c primary_slot_name= -c recovery_min_apply_delay=0 -c recovery_target_timeline=latest)
 }

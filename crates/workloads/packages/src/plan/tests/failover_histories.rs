@@ -39,7 +39,8 @@ struct History {
 
 impl History {
     fn new(random: u64) -> Self {
-        let mut cluster = pair(&format!("{CHECKED}\n{FAILOVER}"));
+        let mut cluster =
+            pair(&format!("{CHECKED}\n{FAILOVER}\nready_while_following = {}", random.is_multiple_of(2)));
         cluster.holds_hooks = true;
         let leaders = [(cluster.task("db-0").0.clone(), (0, true))].into();
         let (volumes, acknowledged, full, orders) = Default::default();
@@ -216,7 +217,7 @@ impl History {
         self.report_disks();
         for id in [AgentId(1), AgentId(2)] {
             let agent = self.cluster.masters.agent(id);
-            (agent.contact, agent.draining) = (Contact::Normal, false);
+            (agent.contact, agent.draining, agent.isolated) = (Contact::Normal, false, false);
             if std::mem::take(&mut agent.disconnected) {
                 self.cluster.set_away(id, false);
             }
@@ -225,7 +226,7 @@ impl History {
 
     fn disturb(&mut self) {
         let (kind, agent, pod) =
-            (self.below(12), AgentId(1 + self.below(2) as u64), ["db-0", "db-1"][self.below(2)]);
+            (self.below(13), AgentId(1 + self.below(2) as u64), ["db-0", "db-1"][self.below(2)]);
         self.cluster.log.push(format!("> disturbance {kind} of {agent:?} or {pod}"));
         match kind {
             0 => self.silence(agent),
@@ -246,6 +247,7 @@ impl History {
                 (agent.disconnected, agent.contact) = (true, Contact::Restarting);
             }
             10 | 11 => self.fill(agent),
+            12 => (self.is_cut, self.cluster.masters.agent(agent).isolated) = (true, true),
             6 => {
                 let (motto, count) = (["a", "b"][self.below(2)], 1 + self.below(2));
                 self.update(&json!({"motto": motto, "controllers": count}));
@@ -355,4 +357,43 @@ fn a_follower_of_a_shared_log_takes_over_after_a_shutdown() {
         assert!(cluster.event(), "{:?}", cluster.log);
     }
     assert_eq!(cluster.now - began, 20_000);
+}
+
+/// A pair whose follower shows whether its leader works, and the leader's agent.
+fn observed_pair() -> (History, AgentId) {
+    let history = History::new(2);
+    let agent = history.cluster.task("db-0").1.agent;
+    (history, agent)
+}
+
+#[test]
+fn a_leader_that_is_followed_outlasts_its_agent() {
+    for ends in ["cut", "promote", "drain"] {
+        let (mut history, agent) = observed_pair();
+        history.silence(agent);
+        history.cluster.set_away(agent, true);
+        history.advance(100);
+        assert!(history.cluster.pod("db-0").leads && history.write(), "{ends}");
+        assert_eq!(history.cluster.pod("db-1").data, Some(PodData::Current), "{ends}");
+        match ends {
+            "cut" => history.is_cut = true,
+            "promote" => history.order("db-1", Verb::Promote),
+            _ => history.cluster.masters.agent(agent).draining = true,
+        }
+        history.advance(100);
+        assert!(history.cluster.pod("db-1").leads && history.write(), "{ends}");
+    }
+}
+
+#[test]
+fn an_isolated_leader_yields_only_to_a_follower_that_has_lost_it_and_is_not_isolated() {
+    for (is_cut, are_both, leader) in [(true, false, "db-1"), (false, false, "db-0"), (true, true, "db-0")] {
+        let (mut history, agent) = observed_pair();
+        for id in [AgentId(1), AgentId(2)] {
+            history.cluster.masters.agent(id).isolated = are_both || id == agent;
+        }
+        history.is_cut = is_cut;
+        history.advance(100);
+        assert!(history.cluster.pod(leader).leads && history.write(), "{is_cut}, {are_both}");
+    }
 }

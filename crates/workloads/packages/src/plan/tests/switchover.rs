@@ -1,11 +1,14 @@
 //! A planned stop of a leader loses neither writes nor the service.
 
+use proffer_types::AgentId;
+use proffer_types::agent::Contact;
 use serde_json::json;
 
 use super::cluster::Cluster;
 use super::copies::{CHECKED, PAIR, pair};
-use crate::plan::Verb;
 use crate::plan::records::PodData;
+use crate::plan::{Verb, holder};
+use proffer_cluster::testing::unreserved;
 
 const REPLACE: Verb = Verb::Replace { delete_data: true };
 
@@ -114,4 +117,29 @@ fn a_leader_that_came_back_is_not_stopped_again_for_the_same_follower() {
     }
     cluster.failing.extend(["follow", "has_end"]);
     assert_eq!(cluster.run().took(&["kill", "lead"]), ["lead db-0"]);
+}
+
+#[test]
+fn a_planned_stop_waits_for_a_stopped_agent_with_clients() {
+    for how in ["promote", "drain", "update"] {
+        let mut cluster = Cluster::new(2);
+        for agent in cluster.masters.agents.values_mut() {
+            agent.features.get_or_insert_default().extend(["volumes", "named_networks"].map(String::from));
+        }
+        let mut installation =
+            cluster.candidate(&format!("{PAIR}{CHECKED}"), json!({"controllers": 2})).unwrap();
+        installation.network = Some("shop".into());
+        cluster.stored = Some(installation);
+        cluster.run().join(3);
+        assert_eq!(cluster.detail().summary.waiting, None);
+        cluster.masters.reserve(AgentId(3), holder("shop/client"), &unreserved(Cluster::total()));
+        let client = cluster.masters.agent(AgentId(3));
+        (client.disconnected, client.contact) = (true, Contact::Restarting);
+        stop_leader(&mut cluster, how);
+        let stopped = cluster.run().took(&["kill"]);
+        let why = cluster.detail().summary.waiting.unwrap_or_default();
+        assert!(stopped.is_empty() && why.contains("clients on n3"), "{how}: {stopped:?}, {why}");
+        cluster.masters.agent(AgentId(3)).unreachable = true;
+        assert!(cluster.run().took(&["kill"]).contains(&"kill db-0".to_owned()), "{how}");
+    }
 }
