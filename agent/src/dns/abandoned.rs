@@ -50,7 +50,7 @@ impl Watchers {
             sleep(period).await;
             let backends = state.read().zone.backends(from, slot, port);
             let is_member = state.read().zone.networks.of(backend.ip()).is_some();
-            let is_lost = || state.read().zone.lost_addresses().contains(&backend.ip());
+            let is_lost = || state.read().zone.is_lost(backend.ip());
             let is_abandoned = !(backends.is_empty() || backends.contains(&backend))
                 && (is_lost()
                     || (timeout(PROBE_TIMEOUT, connect(backend, is_member, &state)).await.ok())

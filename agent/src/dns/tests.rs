@@ -471,6 +471,27 @@ fn a_silent_task_comes_after_good_ones_and_before_failing_ones() {
     }
 }
 
+#[test]
+fn a_backend_is_lost_with_its_node_although_its_task_has_left_the_table() {
+    let (mut zone, address) = (Zone::default(), Ipv4Addr::new(10, 0, 0, 1));
+    let blocks = vec!["10.1.0.0/28".parse().unwrap()];
+    let node = proffer_types::network::TunnelRecord {
+        agent: AgentId(1),
+        address,
+        inner: address,
+        mtu: 1_500,
+        blocks,
+        keys: Default::default(),
+        is_silent: false,
+        needs_mesh: false,
+    };
+    zone.put(9, Record::Tunnel(node));
+    let lost = |zone: &Zone| [[10, 0, 0, 1], [10, 1, 0, 2], [10, 1, 0, 18]].map(|it| zone.is_lost(it.into()));
+    assert_eq!(lost(&zone), [false; 3]);
+    zone.lost.insert(1);
+    assert_eq!(lost(&zone), [true, true, false]);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_doubtful_answer_waits_for_the_next_table() {
     let shared = Shared::default();

@@ -149,6 +149,17 @@ impl Zone {
         self.records.values().filter_map(addresses).flatten().collect()
     }
 
+    /// Whether an address is on a node that this one cannot reach. Its task has left the table if it was given up.
+    pub(crate) fn is_lost(&self, address: IpAddr) -> bool {
+        let (IpAddr::V4(address), false) = (address, self.lost.is_empty()) else { return false };
+        self.records.values().any(|record| match record {
+            Record::Tunnel(node) if self.lost.contains(&node.agent.0) => {
+                node.address == address || node.blocks.iter().any(|block| block.contains(&address))
+            }
+            _ => false,
+        })
+    }
+
     /// Adds or replaces a record.
     pub fn put(&mut self, id: u64, record: Record) {
         self.remove(id);
