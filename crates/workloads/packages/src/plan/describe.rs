@@ -185,7 +185,10 @@ impl Survey<'_> {
                     address,
                     port,
                     dns: installation.dns(id),
-                    healthy: self.is_healthy(id),
+                    healthy: self.is_healthy(id)
+                        || self
+                            .task(id)
+                            .is_some_and(|(name, task)| self.is_silent(task) && self.is_followed(name)),
                     pod: id.to_string(),
                     leader_vip: installation.vip_address(endpoint.leader_vip.as_ref()),
                     vip: installation.vip_address(endpoint.vip.as_ref()),

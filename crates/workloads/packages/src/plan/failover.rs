@@ -53,7 +53,7 @@ impl<'a> Survey<'a> {
 
     /// Whether a follower shows that this leader still serves. Replacing it would cut off the clients on its machine, which learn
     /// of no successor without their agent. An order to stop the leader or to promote the follower overrules that.
-    fn is_followed(&self, name: &TaskName) -> bool {
+    pub(crate) fn is_followed(&self, name: &TaskName) -> bool {
         let installation = self.installation;
         let stays = |it: &Leader| it.confirmed && it.successor.is_none() && it.task == name.to_string();
         installation.leaders.get(&name.pod.kind).is_some_and(stays)

@@ -39,8 +39,10 @@ struct History {
 
 impl History {
     fn new(random: u64) -> Self {
-        let mut cluster =
-            pair(&format!("{CHECKED}\n{FAILOVER}\nready_while_following = {}", random.is_multiple_of(2)));
+        let more = format!("ready_while_following = {}\nports = ['sql']", random.is_multiple_of(2));
+        let mut cluster = pair(&format!(
+            "{CHECKED}\n{FAILOVER}\n{more}\n[endpoints]\nsql = {{ pod = 'db', port = 'sql' }}"
+        ));
         cluster.holds_hooks = true;
         let leaders = [(cluster.task("db-0").0.clone(), (0, true))].into();
         let (volumes, acknowledged, full, orders) = Default::default();
@@ -375,6 +377,7 @@ fn a_leader_that_is_followed_outlasts_its_agent() {
         history.advance(100);
         assert!(history.cluster.pod("db-0").leads && history.write(), "{ends}");
         assert_eq!(history.cluster.pod("db-1").data, Some(PodData::Current), "{ends}");
+        assert_eq!(history.cluster.detail().endpoints.iter().filter(|it| it.healthy).count(), 2, "{ends}");
         match ends {
             "cut" => history.is_cut = true,
             "promote" => history.order("db-1", Verb::Promote),
