@@ -3,7 +3,7 @@ debian libstdc++6
 temurin jre 17
 account flink 9999 /opt/flink /opt/flink
 # The launchers and the configuration are in one package, and the jars in the other.
-pip download --quiet --no-deps --only-binary :all: --dest "$dir/pypi" apache-flink==2.3.0 apache-flink-libraries==2.3.0
+pip download --quiet --no-deps --python-version 3.12 --only-binary :all: --dest "$dir/pypi" apache-flink==2.3.0 apache-flink-libraries==2.3.0
 for wheel in "$dir"/pypi/apache_flink*-2.3.0-*.whl; do
     python3 -m zipfile --extract "$wheel" "$root/from"
 done
