@@ -466,6 +466,18 @@ startup_waits() {
     return 1
 }
 
+# Fails as soon as this pod is chosen, because connecting to a dead primary takes 3 s.
+primary_responds() {
+    pg_isready --quiet --timeout=3 --dbname="$primary" &
+    job=$!
+    while is_running "$job"; do
+        ! is_chosen || return
+        tick
+    done
+    wait "$job"
+    (($? != 2))
+}
+
 # Runs a standby until this pod is chosen, or until the server has to be stopped.
 follow() {
     local receiver= confirmed= status idle=0 title before= polls=0
@@ -485,7 +497,7 @@ follow() {
             continue
         fi
         rm -f "$run/following"
-        if ! find_primary; then
+        if ! { primary_responds && find_primary; }; then
             idle=0
             # An earlier version of this package does not restart a primary while its standby runs.
             is_stale && stop_server && return
