@@ -9,7 +9,7 @@ use proffer_deployments::{Action, TaskId, explain, summary};
 use proffer_jobs::{Entry, Report, Trouble};
 use proffer_marathon::Service;
 use proffer_marathon::status::{self, Cause, CertificateState, Status};
-use proffer_packages::plan::records::{Detail, PodState};
+use proffer_packages::plan::records::{Detail, PodData, PodState};
 use proffer_records::problem::{Problem, Severity, kind};
 use proffer_records::text::second;
 use proffer_types::team::CLUSTER_ROLE;
@@ -270,6 +270,10 @@ impl<'a> Finder<'a> {
             .max_by_key(|it| has_failed(it));
         let is_own_fault = it.status == Status::Delayed || last.is_some();
         let (is_lost, age_ms) = (machine.is_some_and(has_failed), now.saturating_sub(it.changed_ms));
+        // No update is left that could explain it.
+        let has_stale_follower = pods.iter().all(|it| it.current)
+            && pods.iter().any(|it| it.leads)
+            && pods.iter().any(|it| it.data == Some(PodData::Stale));
         let (state, is_planned) = match () {
             () if it.needs_decision => ("needs a decision", false),
             () if is_lost => ("has lost a machine", false),
@@ -277,6 +281,7 @@ impl<'a> Finder<'a> {
             () if machine.is_some() => ("waits for a machine in maintenance", !is_down),
             () if it.status == Status::Waiting => ("is waiting", false),
             () if age_ms < SLOW_MS || !is_short && age_ms < STUCK_MS => return unstable,
+            () if has_stale_follower => ("has lost its redundancy", false),
             () if age_ms < STUCK_MS => ("is still changing", !is_down || it.revision <= 1),
             () => ("lacks healthy pods", false),
         };

@@ -340,3 +340,27 @@ fn the_largest_team_makes_room() {
         assert_eq!(all.of("service", "/ads/a").len(), 20);
     }
 }
+
+#[test]
+fn a_stale_follower_is_a_warning_unless_an_update_explains_it() {
+    use proffer_packages::plan::records::{Detail, Pod, PodData, Status, Summary};
+    let view = crate::View {
+        desired: Default::default(),
+        actual: proffer_deployments::Actual::new(0),
+        edge: Default::default(),
+        framework: String::new(),
+        secured: true,
+        active_since_ms: 0,
+        projects: Default::default(),
+        cell: Default::default(),
+        checks: Default::default(),
+    };
+    for (current, severity) in [(true, Severity::Warning), (false, Severity::Notice)] {
+        let summary = Summary { instances: 2, healthy: 1, status: Status::Deploying, ..Summary::default() };
+        let leader = Pod { leads: true, current, ..Pod::default() };
+        let follower = Pod { data: Some(PodData::Stale), current: true, ..Pod::default() };
+        let detail = Detail { summary, pods: vec![leader, follower], ..Detail::default() };
+        let found = super::find::Finder::new(&view, 3 * 60_000).package(&detail, &Default::default());
+        assert_eq!(found.map(|it| it.severity), Some(severity));
+    }
+}
