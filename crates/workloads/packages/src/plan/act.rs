@@ -262,7 +262,12 @@ impl<'a> Actor<'a, '_> {
         for at_ms in survey.abandoned_at(name).into_iter().chain(survey.takeover_at(id)) {
             self.is_due(at_ms);
         }
-        if survey.is_silent(task) {
+        if let Some(follower) = survey.stranded_by(id) {
+            let why = format!(
+                "it cannot serve without {follower}, whose machine is silent; start the agent on {host} to let it continue alone"
+            );
+            return note(PodState::Unreachable, why);
+        } else if survey.is_silent(task) {
             return note(PodState::Unreachable, format!("its agent {host} is unreachable"));
         } else if survey.outdated_leader(&id.kind) == Some(name) {
             return self.hook(id, HookKind::WaitFor, name);
@@ -432,7 +437,9 @@ impl<'a> Actor<'a, '_> {
 
     fn stop(&mut self, name: &TaskName, task: &Task) -> Note {
         let (survey, id) = (self.survey, &name.pod);
-        if !task.kill_sent {
+        // A kill that cannot be delivered would only take a serving leader out of its VIP.
+        let keeps_serving = survey.is_away(task) && survey.is_followed(name);
+        if !task.kill_sent && !keeps_serving {
             let is_present = survey.installation.pods.get(id).is_some_and(|pod| pod.goal != Goal::Gone);
             let serves = matches!(task.state, TaskState::Running { ready: None | Some(true), .. })
                 && !survey.is_away(task);

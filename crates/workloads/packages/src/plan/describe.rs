@@ -17,6 +17,12 @@ impl Survey<'_> {
         self.ready(id).is_some() && !agent.is_some_and(|agent| agent.contact.is_silent())
     }
 
+    fn takes_clients(&self, id: &PodId) -> bool {
+        let is_followed =
+            self.tasks(id).iter().any(|(name, task)| self.is_away(task) && self.is_followed(name));
+        (self.is_healthy(id) || is_followed) && self.stranded_by(id).is_none()
+    }
+
     /// Everything but the framework's id. `agent_text` formats an agent's id.
     pub fn describe(&self, agent_text: &dyn Fn(AgentId) -> String) -> Detail {
         let (installation, release) = (self.installation, self.installation.release());
@@ -79,7 +85,10 @@ impl Survey<'_> {
             }
             _ => 2,
         };
-        let cause = pods.iter().filter(|pod| pod.waiting.is_some()).min_by_key(rank);
+        let cause = pods
+            .iter()
+            .filter(|pod| pod.waiting.is_some())
+            .min_by_key(|pod| (rank(pod), !(pod.leads && pod.state == PodState::Unreachable)));
         let cleaning = left.iter().find(|it| it.note != KEPT && (it.kind == "volume" || !installed));
         let waiting = match (cause, cleaning) {
             (Some(pod), _) => pod.waiting.as_ref().map(|why| format!("{}: {why}", pod.name)),
@@ -185,10 +194,7 @@ impl Survey<'_> {
                     address,
                     port,
                     dns: installation.dns(id),
-                    healthy: self.is_healthy(id)
-                        || self
-                            .task(id)
-                            .is_some_and(|(name, task)| self.is_silent(task) && self.is_followed(name)),
+                    healthy: self.takes_clients(id),
                     pod: id.to_string(),
                     leader_vip: installation.vip_address(endpoint.leader_vip.as_ref()),
                     vip: installation.vip_address(endpoint.vip.as_ref()),

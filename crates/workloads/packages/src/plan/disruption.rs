@@ -156,6 +156,13 @@ impl<'a> Survey<'a> {
             && self.serves_with(id, self.partners(id).count());
         let stopped = self.partners(id).find(|(_, pod)| is_tolerant && pod.goal == Goal::Stop);
         let why = self.obstacle(id).or_else(|| Some(format!("{} is stopped", stopped?.0)));
+        // The follower's restart would pass for the loss of that leader.
+        let why = why.or_else(|| {
+            let task =
+                &self.actual.tasks[self.leader(&id.kind).filter(|_| installation.fails_over(&id.kind))?.0];
+            self.is_away(task)
+                .then(|| format!("the leader's agent on {} is away", self.actual.cluster.host(task.agent)))
+        });
         // In a named network, each task has another address.
         let why = why.or_else(|| installation.network.as_ref().and_then(|_| self.outdated_clients()))?;
         Some(format!("its update waits, because {why}; `upgrade --force` stops it regardless"))

@@ -47,22 +47,36 @@ impl<'a> Survey<'a> {
         let agent = self.actual.tasks.get(name).and_then(|task| self.actual.cluster.agent(task.agent));
         let is_abandoned = || self.abandoned_at(name).is_some_and(|at_ms| at_ms <= self.now);
         let is_missing = |it: &Agent| it.unreachable || it.contact == Contact::Missing;
-        agent.is_some_and(|it| (is_missing(it) && (it.draining || !self.is_followed(name))) || is_abandoned())
+        agent.is_some_and(|it| (is_missing(it) && !self.is_followed(name)) || is_abandoned())
             && self.installation.fails_over(&name.pod.kind)
     }
 
     /// Whether a follower shows that this leader still serves. Replacing it would cut off the clients on its machine, which learn
-    /// of no successor without their agent. An order to stop the leader or to promote the follower overrules that.
+    /// of no successor without their agent. A planned move waits too, or it would lose asynchronous commits.
     pub(crate) fn is_followed(&self, name: &TaskName) -> bool {
         let installation = self.installation;
-        let stays = |it: &Leader| it.confirmed && it.successor.is_none() && it.task == name.to_string();
+        let stays = |it: &Leader| it.confirmed && it.task == name.to_string();
         installation.leaders.get(&name.pod.kind).is_some_and(stays)
-            && self.task(&name.pod).is_some_and(|(own, _)| own == name)
+            // Clients no longer find a task that is being killed.
+            && !self.actual.shutdowns.contains(name)
+            && self.actual.tasks.get(name).is_some_and(|it| !it.kill_sent && it.state != TaskState::Killing)
             && installation.peers(&name.pod).any(|(id, pod)| {
                 pod.data.is_current()
                     && self.ready(id).is_some()
                     && installation.definition(id).0.ready_while_following
             })
+    }
+
+    /// The silent follower that this leader waits for, if no order to continue alone can reach it.
+    pub(crate) fn stranded_by(&self, id: &PodId) -> Option<&'a PodId> {
+        let (installation, (name, task)) = (self.installation, self.task(id)?);
+        let leader = installation
+            .leaders
+            .get(&id.kind)
+            .filter(|it| it.task == name.to_string() && self.is_away(task))?;
+        let mut awaited =
+            installation.of_kind(&id.kind).map(|(it, _)| it).filter(|it| leader.awaited.contains(&it.index));
+        awaited.find(|it| self.task(it).is_some_and(|(_, task)| self.is_silent(task)))
     }
 
     /// When a leader counts as lost although its agent is not silent: it has announced a restart, as it also does when its machine

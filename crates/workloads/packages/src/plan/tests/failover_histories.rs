@@ -370,22 +370,56 @@ fn observed_pair() -> (History, AgentId) {
 
 #[test]
 fn a_leader_that_is_followed_outlasts_its_agent() {
-    for ends in ["cut", "promote", "drain"] {
+    for (order, is_unreachable) in
+        ["none", "promote", "restart", "drain", "update"].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
         let (mut history, agent) = observed_pair();
-        history.silence(agent);
-        history.cluster.set_away(agent, true);
+        let follower = history.cluster.task("db-1").0.clone();
+        let silent = history.cluster.masters.agent(agent);
+        (silent.disconnected, silent.contact) = (true, Contact::Missing);
+        history.cluster.set_away(agent, is_unreachable);
         history.advance(100);
-        assert!(history.cluster.pod("db-0").leads && history.write(), "{ends}");
-        assert_eq!(history.cluster.pod("db-1").data, Some(PodData::Current), "{ends}");
-        assert_eq!(history.cluster.detail().endpoints.iter().filter(|it| it.healthy).count(), 2, "{ends}");
-        match ends {
-            "cut" => history.is_cut = true,
+        assert_eq!(history.cluster.detail().endpoints.iter().filter(|it| it.healthy).count(), 2);
+        // It cannot be stopped, so a successor would lack its asynchronous commits.
+        match order {
             "promote" => history.order("db-1", Verb::Promote),
-            _ => history.cluster.masters.agent(agent).draining = true,
+            "restart" => history.order("db-0", Verb::Restart),
+            "drain" => history.cluster.masters.agent(agent).draining = true,
+            "update" => history.update(&json!({"motto": "b", "controllers": 2})),
+            _ => {}
         }
         history.advance(100);
-        assert!(history.cluster.pod("db-1").leads && history.write(), "{ends}");
+        assert!(history.cluster.pod("db-0").leads && history.write(), "{order}");
+        assert_eq!(
+            history.cluster.took(&["kill"]),
+            [""; 0],
+            "{order}: a kill would withdraw it from its VIP"
+        );
+        assert_eq!(*history.cluster.task("db-1").0, follower, "{order}");
+        assert!(!history.cluster.detail().summary.settled, "{order}");
+        history.is_cut = true;
+        history.advance(100);
+        assert!(history.cluster.pod("db-1").leads && history.write(), "{order}");
     }
+}
+
+#[test]
+fn a_leader_without_its_agent_and_its_follower_is_not_shown_as_serving() {
+    let (mut history, _) = observed_pair();
+    // The pod that comes first must not hide the cause.
+    history.order("db-1", Verb::Promote);
+    history.advance(200);
+    let agent = history.cluster.task("db-1").1.agent;
+    let stopped = history.cluster.masters.agent(agent);
+    (stopped.disconnected, stopped.contact) = (true, Contact::Restarting);
+    let other = history.cluster.task("db-0").1.agent;
+    history.dead = Some(other);
+    history.silence(other);
+    history.advance(100);
+    let detail = history.cluster.detail();
+    assert!(!history.write() && !detail.endpoints.iter().any(|it| it.healthy));
+    let why = detail.summary.waiting.unwrap_or_default();
+    assert!(why.contains(&format!("start the agent on n{}", agent.0)), "{why}");
 }
 
 #[test]
