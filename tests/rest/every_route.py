@@ -55,6 +55,8 @@ def main() -> None:
     order = list(STORAGE)
     names.sort(key=lambda name: (name.startswith("teardown"), name.startswith("kill"), name))
     names.sort(key=lambda name: order.index(name) if name in order else len(order))
+    # Networks and their encryption make the agent reconnect, which would disturb the other routes.
+    names.sort(key=lambda name: name in order[order.index("set_setting") :])
     known = {"framework": framework, "task": task, "agent": agent, "volume": "db/one", "role": "eng/web"}
     known["network"] = "shop"
     has_volumes = "persistent_volumes" in call("get_agent", client, agent=agent).parsed.features
