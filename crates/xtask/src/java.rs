@@ -26,6 +26,11 @@ const FENZO: [&str; 2] = ["com.netflix.fenzo:fenzo-core:1.0.1", "org.slf4j:slf4j
 
 /// It contains the shaded jar of Mesos 1.4.3.
 const SPARK: &str = "pyspark==3.5.3";
+const SPARK_JAVA: &str = if cfg!(target_arch = "aarch64") {
+    "/usr/lib/jvm/java-17-openjdk-arm64/bin/java"
+} else {
+    "/usr/lib/jvm/java-17-openjdk-amd64/bin/java"
+};
 /// For tools that run for a second or two.
 const QUICK_START: [&str; 2] = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"];
 
@@ -137,7 +142,10 @@ pub(crate) fn test_spark(built: &[Built]) -> Result<Report> {
     let mut report = Report::default();
     let can_run = tools().and_then(|()| {
         ensure!(nix::unistd::geteuid().is_root(), "containers need root");
-        install::need(&[("python3", "python3 python3-pip", "to download Spark and run its test")])
+        install::need(&[
+            ("python3", "python3 python3-pip", "to download Spark and run its test"),
+            (SPARK_JAVA, "openjdk-17-jre-headless", "to run Spark 3.5"),
+        ])
     });
     if let Err(why) = can_run {
         println!("spark: skipped: {why:#}");
@@ -159,6 +167,7 @@ pub(crate) fn test_spark(built: &[Built]) -> Result<Report> {
     let mut test = Command::new("python3");
     test.arg("-Bu").arg(workspace::root().join("java/test/spark/test_spark.py"));
     test.arg(cli(built)?).arg("--resources=cpus:1.5;mem:2GiB").args([home, shaded, job]);
+    test.env("SPARK_JAVA_HOME", SPARK_JAVA.trim_end_matches("/bin/java"));
     test.env("PYTHONPATH", workspace::root().join("tests/packages"));
     let ended = process::show(test, LIMIT)?;
     println!("spark: {} ({:.0} s)", ended.how(), ended.took.as_secs_f64());

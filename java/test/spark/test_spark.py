@@ -18,6 +18,8 @@ from cluster import Cluster, until
 
 SPARK_HOME, DRIVER_JAR, JOB_JAR = sys.argv[3:6]
 SERVICE = {"id": "/web", "cmd": "exec sleep 3600", "cpus": 0.1, "mem": 32, "portDefinitions": []}
+# Spark 3.5, the last with a Mesos backend, does not start on Java 25.
+JAVA_HOME = os.environ["SPARK_JAVA_HOME"]
 SMALL_JVM = "-XX:TieredStopAtLevel=1 -XX:+UseSerialGC"
 SETTINGS = {
     "dynamicAllocation.enabled": "true",
@@ -28,6 +30,7 @@ SETTINGS = {
     "driver.extraJavaOptions": SMALL_JVM,
     "driver.memory": "512m",
     "executor.extraJavaOptions": SMALL_JVM,
+    "executorEnv.JAVA_HOME": JAVA_HOME,
     "executor.cores": "1",
     "executor.memory": "512m",
     "locality.wait": "0",
@@ -116,7 +119,7 @@ def main() -> None:
         token = cluster.json("auth", "token", "create", "spark", "--grant", "framework:spark")["token"]
         command = [f"{home}/bin/spark-submit", f"--master=mesos://{cluster.env['PROFFER_MASTER']}", "--class=ShuffleJob"]
         command += [f"--driver-class-path={DRIVER_JAR}", *(f"--conf=spark.{key}={value}" for key, value in SETTINGS.items())]
-        env = {**os.environ, "PROFFER_TOKEN": token, "SPARK_HOME": str(home), "SPARK_LOCAL_IP": "127.0.0.1"}
+        env = {**os.environ, "PROFFER_TOKEN": token, "JAVA_HOME": JAVA_HOME, "SPARK_HOME": str(home), "SPARK_LOCAL_IP": "127.0.0.1"}
         with log.open("w") as out, subprocess.Popen([*command, JOB_JAR, name], env=env, stdout=out, stderr=out) as spark:
             try:
                 check(cluster, shared, spark, log, service)
