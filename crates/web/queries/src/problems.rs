@@ -98,7 +98,11 @@ fn masters(view: &View) -> Vec<Problem> {
 
 fn agents(view: &View, now_ms: u64) -> Vec<Problem> {
     let (mut all, mut counts) = (Vec::new(), BTreeMap::<String, (usize, Severity)>::new());
-    for problem in view.registry.agents().flat_map(|agent| of_agent(view, agent, now_ms)) {
+    // Otherwise their failure is why a node cannot reach them.
+    let silent = view.registry.agents().filter(|it| it.is_silent()).count();
+    let are_most_others_up = silent * 2 + 1 < view.registry.agents().count();
+    for problem in view.registry.agents().flat_map(|agent| of_agent(view, agent, are_most_others_up, now_ms))
+    {
         let (count, worst) = counts.entry(problem.kind.clone()).or_insert((0, Severity::Notice));
         *count += 1;
         if *count <= AGENTS_MAX {
@@ -118,13 +122,7 @@ fn agents(view: &View, now_ms: u64) -> Vec<Problem> {
     all
 }
 
-/// Otherwise their failure is why a node cannot reach them.
-fn are_most_others_up(view: &View) -> bool {
-    let agents = || view.registry.agents();
-    agents().filter(|it| it.is_silent()).count() * 2 < agents().count() - 1
-}
-
-fn of_agent(view: &View, agent: &Agent, now_ms: u64) -> Vec<Problem> {
+fn of_agent(view: &View, agent: &Agent, are_most_others_up: bool, now_ms: u64) -> Vec<Problem> {
     let (host, conditions, mut found) = (agent.info.hostname.as_str(), &agent.info.conditions, Vec::new());
     // Several agents can have one host name, as when a machine has joined again.
     let id = || agent.id.text(view.registry.cluster().unwrap_or_default().tag());
@@ -193,7 +191,7 @@ fn of_agent(view: &View, agent: &Agent, now_ms: u64) -> Vec<Problem> {
         let problem =
             problem(kind::AGENT_ENCRYPTION, Severity::Critical, "cannot send encrypted traffic to all nodes");
         found.push(problem.because(&cause, &format!("To repair it, {}", first.remedy)));
-    } else if conditions.isolated && !agent.is_silent() && are_most_others_up(view) {
+    } else if conditions.isolated && !agent.is_silent() && are_most_others_up {
         let cause =
             "Most other nodes do not respond to its pings through the tunnel, although it reaches the leader";
         let problem = problem(kind::AGENT_ISOLATED, Severity::Critical, "is cut off from named networks");
