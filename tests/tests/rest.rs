@@ -69,7 +69,10 @@ async fn a_generated_client_calls_every_route() {
 async fn another_website_can_neither_read_nor_end_anything() {
     let cluster = Cluster::start(Options::default()).await;
     good(cluster.run(LIMIT, &["run", "--detach", "--name", "prey", "--", "sleep", "3600"]).await);
-    let task = json(cluster.run(LIMIT, &["task", "show", "prey", "-o", "json"]).await);
+    let show = async || json(cluster.run(LIMIT, &["task", "show", "prey", "-o", "json"]).await);
+    // `--detach` returns once the task is launched.
+    let task =
+        until("it runs", LIMIT, async || Some(show().await).filter(|it| it["state"] == "RUNNING")).await;
     let framework = task["framework_id"].as_str().expect("an id").to_owned();
     let own = cluster.masters[0].address.clone();
     let grpc = "/proffer.admin.v1.AdminService/";
@@ -95,8 +98,7 @@ async fn another_website_can_neither_read_nor_end_anything() {
         let refused = status.starts_with('4') || answer.to_lowercase().contains("grpc-status: 7");
         assert!(refused, "{head}: {answer}");
     }
-    let task = json(cluster.run(LIMIT, &["task", "show", "prey", "-o", "json"]).await);
-    assert_eq!(task["state"], "RUNNING");
+    assert_eq!(show().await["state"], "RUNNING");
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
 
