@@ -7,6 +7,9 @@ use anyhow::{Context, Result};
 use super::output::{self, Report};
 use super::suites;
 
+const PANIC_LINES: usize = 5;
+const PANIC_COLUMNS: usize = 300;
+
 pub(super) fn read(xml: &str) -> Result<Report> {
     let document = roxmltree::Document::parse(xml).context("parse the JUnit report")?;
     let mut report = Report::default();
@@ -31,10 +34,20 @@ pub(super) fn read(xml: &str) -> Result<Report> {
             let took = Duration::try_from_secs_f64(attribute("time")?.parse()?)?;
             report.add(program, output::count_success(name, took, &text));
         } else {
-            report.add_one(&format!("{program} {name}"), false);
+            report.add_one(&format!("{program} {name}{}", panic_message(&text)), false);
         }
     }
     Ok(report)
+}
+
+/// The start of the first panic in a test's output, on indented lines of its own.
+fn panic_message(output: &str) -> String {
+    let lines =
+        output.lines().skip_while(|line| !(line.starts_with("thread '") && line.contains(" panicked at ")));
+    let lines = lines
+        .take_while(|line| !line.starts_with("note: run with ") && *line != "stack backtrace:")
+        .take(PANIC_LINES);
+    lines.flat_map(|line| "\n    ".chars().chain(line.chars().take(PANIC_COLUMNS))).collect()
 }
 
 #[cfg(test)]
@@ -55,9 +68,18 @@ mod tests {
             "<failure/><system-out>SKIPPED: one part</system-out>",
             "<error/>",
         ]);
-        let expected = "FAILED: p t2\nFAILED: p t3\nskipped: p t1: needs <root>\n\
+        let expected = "skipped: p t1: needs <root>\nFAILED: p t2\nFAILED: p t3\n\
             0 tests ran containers on cgroup v1, 1 on v2\n1 passed, 2 failed, 1 skipped";
         assert!(text.ends_with(expected), "{text}");
+    }
+
+    #[test]
+    fn the_summary_repeats_why_a_test_failed() {
+        let stderr =
+            "noise\nthread 't0' (7) panicked at a.rs:1:2:\nleft: 1\nnote: run with `RUST_BACKTRACE=1`\na log";
+        let text = report(&[&format!("<failure/><system-err>{stderr}</system-err>")]);
+        let expected = "FAILED: p t0\n    thread 't0' (7) panicked at a.rs:1:2:\n    left: 1\n0 passed, 1 failed, 0 skipped";
+        assert_eq!(text, expected);
     }
 
     #[test]

@@ -224,11 +224,12 @@ impl fmt::Display for Report {
         for (took, test) in took.into_iter().take(SLOWEST) {
             writeln!(f, "{:6.1} s  {test}", took.as_secs_f64())?;
         }
-        for title in &self.failing {
-            writeln!(f, "FAILED: {title}")?;
-        }
         for (test, reason) in &self.skipped {
             writeln!(f, "skipped: {test}: {reason}")?;
+        }
+        // Last, because CI systems show the end of a log.
+        for title in &self.failing {
+            writeln!(f, "FAILED: {title}")?;
         }
         if let [v1, v2] = self.on_cgroups
             && v1 + v2 > 0
