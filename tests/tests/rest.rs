@@ -157,12 +157,20 @@ async fn pages_show_what_tasks_did() {
             .await,
     );
 
-    let page = get("/ui/tasks/crash/crash").await;
+    // A page is sent without the output if the agent takes more than 1.5 s.
+    let with_output = async |path: &str| {
+        until("a page with output", LIMIT, async || {
+            let page = get(path).await;
+            (!page.contains("agent is not responding")).then_some(page)
+        })
+        .await
+    };
+    let page = with_output("/ui/tasks/crash/crash").await;
     for part in ["<span class=\"ansi red\">KeyError</span>", "Output is truncated", "failed with exit code 3"]
     {
         assert!(page.contains(part), "{part}: {page}");
     }
-    assert!(get("/ui/tasks/crash/crash?log=stdout").await.contains("data-follow>starting\n<"));
+    assert!(with_output("/ui/tasks/crash/crash?log=stdout").await.contains("data-follow>starting\n<"));
     assert!(get("/ui/tasks/batch/batch.2").await.contains("<h1>batch.2</h1>"));
     let list = get("/ui/tasks?sort=-name").await;
     let places = ["crash", "batch.10", "batch.9", "batch.1"].map(|name| list.find(&format!("\">{name}</a>")));
