@@ -9,7 +9,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use proffer_client::AdminClient;
 use proffer_client::credentials::Credentials;
 use proffer_tests::cluster::{Cluster, Framework, Options, info, is_root, shell, until, until_true};
-use proffer_types::{MasterId, TaskState};
+use proffer_types::{MasterId, TaskState, level};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -65,6 +65,15 @@ impl Load {
     }
 }
 
+/// Waits until a new cluster has the current version. Its first leader raises it only while it is connected to all masters.
+pub(super) async fn founded(cluster: &Cluster) {
+    let admin = cluster.admin();
+    until("the cluster version", LIMIT, async || {
+        admin.cluster_version().await.ok().filter(|it| *it == level::KNOWN)
+    })
+    .await;
+}
+
 /// Waits until these masters vote, and no others belong to the cluster.
 pub(super) async fn voters(admin: &AdminClient, wanted: &[u64]) {
     until(&format!("masters {wanted:?}"), LIMIT, async || {
@@ -85,6 +94,7 @@ async fn masters_are_replaced_added_removed_and_moved_under_load() {
             Cluster::start(options).await
         }
     };
+    founded(&cluster).await;
     let file = cluster.dir().join("runs");
     let load = Load::start(cluster.addresses(), &file);
     // Each of the three dies with its disk, and another machine takes its place.
@@ -139,6 +149,7 @@ async fn masters_are_replaced_added_removed_and_moved_under_load() {
 #[tokio::test]
 async fn wrong_changes_of_masters_are_refused() {
     let mut cluster = Cluster::start(Options { masters: 3, agents: 0, ..Options::default() }).await;
+    founded(&cluster).await;
     let leader = cluster.leader().await + 1;
     let before = good(cluster.run(LIMIT, &["master", "list", "-o", "json"]).await);
     let masters = |text: &str| {
@@ -180,6 +191,7 @@ async fn wrong_changes_of_masters_are_refused() {
 #[tokio::test]
 async fn a_new_master_takes_the_address_of_a_removed_one() {
     let mut cluster = Cluster::start(Options { masters: 3, agents: 0, ..Options::default() }).await;
+    founded(&cluster).await;
     let lost = cluster.follower().await;
     let old = lost as u64 + 1;
     let master = &mut cluster.masters[lost];

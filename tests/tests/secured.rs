@@ -26,7 +26,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::process::Command;
 
 use super::access::Secured;
-use super::masters::{Load, voters};
+use super::masters::{Load, founded, voters};
 use super::{LIMIT, good, python};
 
 /// The tokens that a command has printed.
@@ -37,6 +37,9 @@ pub(super) fn tokens(text: &str, prefix: &str) -> Vec<String> {
 
 /// Runs `proffer` as root on the machine of a master, whose settings are in a directory.
 pub(super) async fn on_master(cluster: &Cluster, master: usize, args: &[&str]) -> Ran {
+    if args[0] == "init" {
+        Box::pin(founded(cluster)).await;
+    }
     let daemon = &cluster.masters[master];
     let dir = daemon.dir.with_file_name("settings");
     fs::create_dir_all(&dir).expect("a directory of ours");

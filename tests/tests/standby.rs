@@ -8,6 +8,8 @@ use proffer_tests::load::{Job, Launcher};
 use proffer_types::Resources;
 use tokio::time::timeout;
 
+use super::masters::founded;
+
 #[tokio::test]
 async fn an_agent_resumes_its_standby_session() {
     let mut cluster = Cluster::start(Options { masters: 3, ..Options::default() }).await;
@@ -41,6 +43,7 @@ async fn receive(agent: &mut PlayedAgent, me: &mut Identity, tasks: usize) -> Re
 #[tokio::test]
 async fn a_new_leader_sends_only_the_endpoints_that_an_agent_has_missed() -> Result<(), Failure> {
     let mut cluster = Cluster::start(Options { masters: 3, agents: 0, ..Options::default() }).await;
+    founded(&cluster).await;
     let (leader, mut me) = (cluster.leader().await, Identity::new(1));
     (me.info.address, me.endpoints_digest) = (Some([127, 0, 0, 1].into()), Some(0));
     me.info.resources = Resources::parse("cpus:100;mem:200GiB")?;
