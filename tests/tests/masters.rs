@@ -179,7 +179,13 @@ async fn wrong_changes_of_masters_are_refused() {
     let dead = leader % 3;
     cluster.masters[dead].kill();
     let needed = ((leader + 1) % 3 + 1).to_string();
+    // Until then, the removal would be accepted.
     until("its death is seen", LIMIT, async || {
+        let rows = cluster.admin().masters().await.ok()?;
+        rows.iter().any(|row| row.id == MasterId(dead as u64 + 1) && row.role == "unknown").then_some(())
+    })
+    .await;
+    until("the refusal", LIMIT, async || {
         let ran = cluster.run(LIMIT, &["master", "remove", &needed]).await;
         ran.stderr.contains("no majority would be left").then_some(())
     })
