@@ -136,8 +136,11 @@ async fn masters_are_replaced_added_removed_and_moved_under_load() {
     })
     .await;
     // It can lead from there.
-    cluster.admin().transfer_leadership(Some(MasterId(moves as u64 + 1))).await.expect("handed over");
+    let moved = Some(MasterId(moves as u64 + 1));
+    cluster.admin().transfer_leadership(moved).await.expect("handed over");
     until("it leads", LIMIT, async || {
+        // Raft abandons a transfer after one election timeout, in which a restarted master may not catch up.
+        cluster.admin().transfer_leadership(moved).await.ok()?;
         (cluster.admin().status().await.ok()?.1.leader == address).then_some(())
     })
     .await;
