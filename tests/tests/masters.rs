@@ -144,6 +144,10 @@ async fn masters_are_replaced_added_removed_and_moved_under_load() {
         (cluster.admin().status().await.ok()?.1.leader == address).then_some(())
     })
     .await;
+    until_true("enough launches", LIMIT, || {
+        fs::read_to_string(&file).is_ok_and(|text| text.lines().count() > 10)
+    })
+    .await;
     load.end(&file).await;
     assert_eq!(cluster.end(), Vec::<String>::new());
 }
