@@ -142,6 +142,11 @@ async fn a_backup_brings_back_no_session_and_no_join_token() {
     let told = String::from_utf8_lossy(&restored.stdout);
     assert!(told.contains("account ops: grants admin:/; tokens none"), "{restored:?}");
     daemon.start();
-    until("its port", LIMIT, async || tokio::net::TcpStream::connect(&master).await.ok()).await;
+    // Only a leader rejects a token as unknown.
+    until("a leader", LIMIT, async || {
+        tokio::net::TcpStream::connect(&master).await.ok()?;
+        (get(&master, &way, "/readyz").await.0 == 200).then_some(())
+    })
+    .await;
     assert_eq!(get(&master, &way, "/api/v1/status").await.0, 401);
 }
