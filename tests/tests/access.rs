@@ -21,7 +21,7 @@ use proffer_master::serve::Rpc;
 use proffer_tests::cluster::{Cluster, Identity, Options, PlayedAgent, ran, secure, spec, until};
 use proffer_types::access::{NodeKind, Permission};
 use proffer_types::record::{Grant, Rights};
-use proffer_types::{Caller, ClusterId, FrameworkId, FrameworkInfo, MasterId, Role, TaskSpec};
+use proffer_types::{Caller, ClusterId, FrameworkId, FrameworkInfo, MasterId, Role, TaskSpec, TaskState};
 use proffer_wire::admin::v1::WatchEventsRequest;
 use proffer_wire::admin::v1::admin_service_client::AdminServiceClient;
 use proffer_wire::common::v1 as common;
@@ -402,6 +402,13 @@ async fn what_is_of_another_role_does_not_exist() {
         assert_eq!(framework.launch(&tasks).await, ["", "", "DENIED", ""]);
         teams.push((FrameworkId(framework.header.framework_id), framework));
     }
+    // Their files are listed below, and a task has no sandbox when its launch is committed.
+    until("the first task of each runs", LIMIT, async || {
+        let tasks = secured.root().tasks(&Default::default()).await.ok()?;
+        let running = tasks.iter().filter(|task| task.status.state == TaskState::Running);
+        (running.filter(|task| task.task_id.as_str().ends_with("-1")).count() == 2).then_some(())
+    })
+    .await;
     let cell = secured.root().status().await.expect("the status").0.cluster.tag();
     let [quince, medlar] = [0, 1].map(|at| teams[at].0.text(cell));
     let agent = secured.cluster.admin().agents().await.expect("the agents")[0].id.text(cell);
