@@ -111,11 +111,13 @@ async fn role_settings_bound_offers_and_survive_a_failover_and_a_restore() {
 
     let mut notices = BufReader::new(waiting.stderr.take().expect("piped")).lines();
     let mut notice = String::new();
-    while !notice.contains("waiting") {
-        let line = tokio::time::timeout(LIMIT, notices.next_line()).await.expect("a notice");
+    // A general notice comes first if the leader takes more than 3 s to explain the quota.
+    while !notice.contains("Role ci has a limit of cpus:1") {
+        let line = tokio::time::timeout(LIMIT, notices.next_line()).await;
+        let line = line.unwrap_or_else(|_| panic!("no notice of the limit after: {notice}"));
         notice = line.expect("text").expect("it still waits");
     }
-    assert!(notice.contains("Role ci has a limit of cpus:1"), "{notice}");
+    assert!(notice.contains("waiting"), "{notice}");
 
     let leader = admin.json(&cluster, "status").await["leader"].clone();
     let leader = cluster.masters.iter().position(|master| leader == master.address).expect("a leader");
