@@ -46,6 +46,11 @@ fn fails(ran: &Ran, with: &str) {
 #[tokio::test]
 async fn an_account_with_a_task_is_revoked_and_its_name_inherits_nothing() {
     let (secured, ops, ann) = with_a_task().await;
+    // Its output can be read before its status is committed.
+    until("the task runs", LIMIT, async || {
+        run_as(&secured, &ops, &["ps"]).await.stdout.contains("RUNNING").then_some(())
+    })
+    .await;
     let revoked = json(run_as(&secured, &ops, &["auth", "revoke", "ann", "-o", "json"]).await);
     let framework = revoked["frameworks"][0].as_str().expect("her framework");
     fails(&run_as(&secured, &ann, &["ps"]).await, "revoked");
