@@ -103,7 +103,8 @@ fn a_task_that_fails_its_check_is_killed_for_it() {
             node.request(1, "touch well; until test -e go; do sleep 0.01; done; rm well; sleep 1000");
         let who = format!("WHO={}", request.uid);
         let env = [request.env.clone(), vec![who]].concat();
-        let checks = vec![check(CheckKind::Health, command(healthy))];
+        // Attempts may fail until the task has made its file. The grace period ends with the first success.
+        let checks = vec![Check { grace_ms: 600_000, ..check(CheckKind::Health, command(healthy)) }];
         node.launch(&agent, Launch { env, checks, ..request });
         agent.launched(1);
         let first = wait_for("its first success", || Some(result(&agent)).filter(|result| result.ok));
