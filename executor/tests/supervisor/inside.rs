@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use proffer_wire::supervisor::v1::to_agent::Message as Told;
@@ -185,9 +186,12 @@ fn checks_over_the_network() {
         let agent = node.connect();
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let port = listener.local_addr().expect("address").port().into();
+        // A kill stops all checks, so the failures wait for the result of the readiness check.
+        let ready = std::sync::Arc::new(AtomicBool::new(false));
+        let may_fail = ready.clone();
         let server = std::thread::spawn(move || {
             let mut answers = 0;
-            for connection in listener.incoming().take(40) {
+            for connection in listener.incoming() {
                 let Ok(mut connection) = connection else { continue };
                 let mut request = [0; 512];
                 let Ok(length) = connection.read(&mut request) else { continue };
@@ -197,7 +201,8 @@ fn checks_over_the_network() {
                 }
                 if text.starts_with("GET /health HTTP/1.1\r\n") {
                     answers += 1;
-                    let code = if answers > 2 { "503 No" } else { "204 Yes" };
+                    let code =
+                        if answers > 2 && may_fail.load(Ordering::SeqCst) { "503 No" } else { "204 Yes" };
                     let _ = write!(connection, "HTTP/1.1 {code}\r\n\r\n");
                 }
             }
@@ -213,7 +218,12 @@ fn checks_over_the_network() {
         let mut results = Vec::new();
         let exited = loop {
             match agent.recv() {
-                Told::CheckResult(result) => results.push(result),
+                Told::CheckResult(result) => {
+                    if result.kind() == CheckKind::Readiness {
+                        ready.store(true, Ordering::SeqCst);
+                    }
+                    results.push(result);
+                }
                 Told::Exited(exited) => break exited,
                 other => panic!("{other:?}"),
             }
