@@ -498,6 +498,11 @@ fn many_launches_leave_nothing_behind() {
             }
             assert_eq!(agent.list(), []);
         };
+        // Only an end with output waits for the pump, which may still be opening its descriptors.
+        node.launch(&agent, node.request(5, "echo up"));
+        agent.launched(5);
+        assert!(agent.exited(5).logs_complete);
+        agent.send(Order::Forget(Forget { launch_id: 5 }), &[]);
         // The first ones leave the pump and buffers that stay.
         round(1..5);
         let before = (
