@@ -84,7 +84,7 @@ async fn members_share_a_directory_and_memory_and_nothing_else_does() {
          until [ -e $PROFFER_GROUP/read ]; do sleep 0.05; done",
     );
     let reads = shell(
-        "until [ -e /dev/shm/m ]; do sleep 0.05; done; \
+        "until [ -s /dev/shm/m ]; do sleep 0.05; done; \
          [ \"$(cat $PROFFER_GROUP/f)\" = files ] || exit 3; [ \"$(cat /dev/shm/m)\" = memory ] || exit 4; \
          [ ! -e $PROFFER_SANDBOX/own ] || exit 5; touch $PROFFER_GROUP/read || exit 6",
     );

@@ -87,7 +87,7 @@ fn members_share_memory() {
         let node = Node::start(mode);
         let agent = node.connect();
         let put = "echo shared > /dev/shm/word; readlink /proc/self/ns/ipc; until test -e /dev/shm/got; do sleep 0.01; done";
-        let get = "until test -e /dev/shm/word; do sleep 0.01; done; cat /dev/shm/word; readlink /proc/self/ns/ipc; \
+        let get = "until test -s /dev/shm/word; do sleep 0.01; done; cat /dev/shm/word; readlink /proc/self/ns/ipc; \
                    touch /dev/shm/got";
         group(&node, &agent, &[put, get]);
         for told in ends(&agent, 2) {

@@ -334,7 +334,8 @@ fn a_program_runs_inside_with_its_own_pipes() {
         let (uid, env) = (request.uid, [request.env.clone(), vec!["A=own".into()]].concat());
         node.launch(&agent, Launch { env, ..request });
         agent.launched(1);
-        wait_for("the task", || node.dir.path().join("sandbox-1/mine").exists().then_some(()));
+        let mine = node.dir.path().join("sandbox-1/mine");
+        wait_for("the task", || fs::read_to_string(&mine).ok().filter(|text| !text.is_empty()));
         let text = "cat mine; id -u; echo $A; cat; echo done >&2; exit 5";
         let ends = exec(&agent, script(7, text)).expect("started");
         let [mut stdin, mut stdout, mut stderr] = <[File; 3]>::try_from(ends).expect("three pipes");
