@@ -54,6 +54,8 @@ async fn daemons_tell_when_they_are_ready_alive_and_ending() {
         manager.hears("READY=1").await;
         daemon.signal(Signal::SIGTERM);
         manager.hears("STOPPING=1").await;
+        // Unread watchdog messages would fill the socket, and then block the daemon.
+        drop(manager);
         assert!(daemon.ended().await.success());
     }
     assert_eq!(cluster.end(), Vec::<String>::new());
