@@ -69,6 +69,7 @@ async fn whatever_keeps_a_framework_from_offers_is_named_first() {
     newcomer.handle.teardown().await.expect("torn down");
 
     busy.launch(LIMIT, "rest", &spec("cpus:3.9;mem:4048MiB", &["sleep", "3600"]), None).await;
+    busy.state(LIMIT, "rest", TaskState::Running).await;
     let late = Framework::connect(&masters, info("late")).await;
     first_cause(&cluster, &id(&late), "below_smallest_offer").await;
 
