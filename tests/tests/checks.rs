@@ -65,8 +65,8 @@ async fn a_task_that_is_not_well_is_ended() {
     // A check that hangs has failed, and does not keep its neighbour from ending at once.
     let hangs = Check { timeout_ms: 300, ..command("exec sleep 3600") };
     framework.launch(LIMIT, "neighbour", &shell("exec sleep 3600"), None).await;
-    framework.launch(LIMIT, "hangs", &with_health(&sleeps, hangs, 2, 0), None).await;
     framework.state(LIMIT, "neighbour", TaskState::Running).await;
+    framework.launch(LIMIT, "hangs", &with_health(&sleeps, hangs, 2, 0), None).await;
     framework.state(LIMIT, "hangs", TaskState::Running).await;
     framework.kill("neighbour").await;
     framework.end_of(LIMIT, "neighbour").await;
