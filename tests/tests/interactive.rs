@@ -37,6 +37,15 @@ async fn running(cluster: &Cluster, name: &str) {
     .await;
 }
 
+/// Waits until a file test holds in a task: RUNNING does not mean that its script has done anything.
+async fn made(cluster: &Cluster, name: &str, test: &str, path: &str) {
+    until(path, LIMIT, async || {
+        let ran = cluster.run(LIMIT, &["task", "exec", name, "--", "test", test, path]).await;
+        (ran.code == Some(0)).then_some(())
+    })
+    .await;
+}
+
 /// `proffer task exec …` with its input and output ours.
 fn exec(cluster: &Cluster, args: &[&str]) -> Child {
     let mut command = cluster.proffer(&cluster.addresses(), &[&["task", "exec"], args].concat());
@@ -59,6 +68,7 @@ async fn programs_run_inside_a_task() {
     let cluster = cluster().await;
     ran_on();
     start(&cluster, "web", &format!("echo here > file; {WAIT}")).await;
+    made(&cluster, "web", "-s", "file").await;
     let run =
         async |args: &[&str]| cluster.run(LIMIT, &[&["task", "exec", "web", "--"], args].concat()).await;
 
@@ -455,6 +465,7 @@ async fn bash_completes_verbs_flags_and_ids() {
     let cluster = cluster().await;
     start(&cluster, "webserver", &format!("mkdir -p out/deep; echo x > out/file.txt; {WAIT}")).await;
     start(&cluster, "worker", WAIT).await;
+    made(&cluster, "webserver", "-f", "out/file.txt").await;
     let dir = program("proffer").parent().unwrap().to_owned();
     let path = format!("{}:/usr/bin:/bin", dir.display());
     let complete = async |line: &str| -> Vec<String> {
@@ -498,6 +509,7 @@ async fn output_is_followed_as_it_comes() {
     // It holds the pipe's writing end too: so none that leaves is an empty line.
     let script = "mkfifo pipe; exec 3<> pipe; while read -r line <&3; do echo \"$line\"; done";
     start(&cluster, "echo", script).await;
+    made(&cluster, "echo", "-p", "pipe").await;
     let mut follow = cluster.proffer(&cluster.addresses(), &["task", "logs", "-f", "echo"]).spawn().unwrap();
     let mut lines = BufReader::new(follow.stdout.take().unwrap()).lines();
     // Each line must arrive before the next is written.
