@@ -168,6 +168,10 @@ async fn who_is_left_alone_does_not_stay() {
     let mut command = cluster.proffer(&cluster.addresses(), &["task", "attach", "deaf"]);
     let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
+    // Before that, SIGINT aborts the command instead of detaching.
+    let mut said = BufReader::new(child.stderr.take().unwrap()).lines();
+    let attached = async { while !said.next_line().await.unwrap().unwrap().contains("attached to task") {} };
+    tokio::time::timeout(LIMIT, attached).await.expect("it attaches");
     // More than is kept on its way.
     let piece = vec![b'x'; 64 << 10];
     let full = async { while stdin.write_all(&piece).await.is_ok() {} };
