@@ -192,9 +192,13 @@ async fn nobody_pays_for_who_does_not_read() {
     // They write without end, and none of it is read.
     let mut floods: Vec<Child> = (0..8).map(|_| exec(&cluster, &["web", "--", "yes"])).collect();
     // They are fed without end, and take nothing of it.
-    let mut deaf: Vec<Child> =
-        (0..4).map(|_| exec(&cluster, &["-i", "web", "--", "sleep", "3600"])).collect();
+    let sleeps = ["-i", "web", "--", "sh", "-c", "echo ready; exec sleep 3600"];
+    let mut deaf: Vec<Child> = (0..4).map(|_| exec(&cluster, &sleeps)).collect();
     for child in &mut deaf {
+        // A `proffer` that is still starting would die of the signal below.
+        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let ready = tokio::time::timeout(LIMIT, lines.next_line()).await.expect("it starts").unwrap();
+        assert_eq!(ready.as_deref(), Some("ready"));
         let mut stdin = child.stdin.take().unwrap();
         tokio::spawn(async move {
             let piece = vec![b'x'; 64 << 10];
