@@ -52,6 +52,15 @@ async fn idle_resources_are_lent_and_taken_back_from_as_few_tasks_as_needed() {
     let score = |pid| std::fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).unwrap_or_default();
     assert!(cluster.supervisors(0).into_iter().all(|pid| score(pid).trim() != "1000"));
 
+    // An eviction would end a task that has not printed yet.
+    for task in tasks(&cluster, "RUNNING").await {
+        let logs = ["task", "logs", task["task_id"].as_str().expect("an id")];
+        until("its score", LIMIT, async || {
+            cluster.run(LIMIT, &logs).await.stdout.contains("oom=").then_some(())
+        })
+        .await;
+    }
+
     // 240 MiB and half the margin leave room for one.
     good(cluster.run(LIMIT, &["exec", "cache", "--", "touch", "wake"]).await);
     let evicted = until("two evictions", LIMIT, async || {
