@@ -7,6 +7,7 @@ use proffer_client::rows::AgentRow;
 use proffer_client::{Launch, Operation};
 use proffer_tests::cluster::{Cluster, Framework, Options, Ran, info, named, shell, until};
 use proffer_types::{AgentId, Reason, TaskSpec, TaskState};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 
 use super::{LIMIT, good, json};
 
@@ -55,7 +56,14 @@ async fn a_framework_moves_its_tasks_before_anything_is_killed() {
 
     let id = text(&cluster, from).await;
     let drain = cluster.proffer(&cluster.addresses(), &["agent", "drain", &id, "--wait"]).spawn();
-    let drain = drain.expect("proffer starts");
+    let mut drain = drain.expect("proffer starts");
+    let mut progress = BufReader::new(drain.stderr.take().expect("a pipe"));
+    let mut said = String::new();
+    // It polls, and so would miss the full count if tasks left first.
+    while !said.contains("50 tasks left") {
+        let read = tokio::time::timeout(LIMIT, progress.read_line(&mut said)).await;
+        assert!(read.expect("in time").expect("text") > 0, "{said}");
+    }
     let heard = |framework: &Framework| framework.unavailable.get(&from).copied().flatten();
     let heard = framework.until("news of the drain", LIMIT, heard).await;
     assert!(heard.begins_in > Duration::from_secs(60), "{heard:?}");
@@ -70,9 +78,9 @@ async fn a_framework_moves_its_tasks_before_anything_is_killed() {
         let ended = framework.end_of(LIMIT, name).await;
         assert_eq!((ended.state, ended.reason), (TaskState::Killed, Reason::KillRequested), "{ended:?}");
     }
+    tokio::time::timeout(LIMIT, progress.read_to_string(&mut said)).await.expect("in time").expect("text");
     let ended =
         tokio::time::timeout(LIMIT, drain.wait_with_output()).await.expect("in time").expect("an end");
-    let said = String::from_utf8_lossy(&ended.stderr).into_owned();
     assert!(
         ended.status.success() && said.contains("50 tasks left") && said.contains("is drained"),
         "{said}"
