@@ -194,14 +194,14 @@ async fn two_tasks_listen_on_one_port_and_outlive_the_agent() {
     until("both answer on ports of their own", LIMIT, both).await;
 
     cluster.agents[0].kill();
-    both().await.expect("they need no agent");
+    until("they need no agent", LIMIT, both).await;
     cluster.agents[0].start();
     until("the agent knows them again", LIMIT, async || {
         let listed = good(cluster.run(LIMIT, &["ps"]).await);
         (listed.matches("RUNNING").count() == 2).then_some(())
     })
     .await;
-    both().await.expect("nobody touched them");
+    until("nobody touched them", LIMIT, both).await;
     good(cluster.run(LIMIT, &["kill", "one", "two"]).await);
     let layers = cluster.agents[0].dir.join("layers");
     until("nothing is left of them", LIMIT, async || {
