@@ -68,13 +68,17 @@ async fn without_init_the_command_is_pid_1_and_alone_gets_the_stop_signal() {
     let flags = format!("--no-entrypoint --file /init={}", init.display());
     assert_eq!(good(run(&cluster, &image, &flags, "/init").await), "1\n");
 
-    let script = "sh -c 'echo ready; until [ -e /tmp/stop ]; do sleep 0.05; done; echo drained' &
-        trap 'echo > /tmp/stop' TERM; wait; wait; exit 3";
+    let script = "trap 'echo > /tmp/stop' TERM
+        sh -c 'echo ready; until [ -e /tmp/stop ]; do sleep 0.05; done; echo drained' & wait; wait; exit 3";
     good(run(&cluster, &image, "--no-init -d --name drains", script).await);
     good(run(&cluster, &image, "--no-init -d --name deaf", "echo ready; exec sleep 3600").await);
     prints(&cluster, "drains", "ready\n").await;
     prints(&cluster, "deaf", "ready\n").await;
-    assert_eq!(good(cluster.run(LIMIT, &["exec", "deaf", "--", "cat", "/proc/1/comm"]).await), "sleep\n");
+    until("sleep is PID 1", LIMIT, async || {
+        let name = good(cluster.run(LIMIT, &["exec", "deaf", "--", "cat", "/proc/1/comm"]).await);
+        (name == "sleep\n").then_some(())
+    })
+    .await;
     assert_eq!(stopped(&cluster, "drains").await["exit_code"], 3);
     prints(&cluster, "drains", "ready\ndrained\n").await;
     assert_eq!(stopped(&cluster, "deaf").await["signal"], 9);
