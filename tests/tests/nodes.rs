@@ -29,8 +29,9 @@ async fn a_leader_that_is_cut_off_is_replaced_and_follows_when_it_returns() {
     let mut framework = Framework::connect(&cluster.addresses(), info("nodes")).await;
     framework.launch(LIMIT, "before", &shell("exec sleep 3600"), None).await;
     framework.state(LIMIT, "before", TaskState::Running).await;
-    let first = cluster.leader().await;
+    // In this order, or an election in between would give the term of the next leader.
     let term = cluster.status().await.term;
+    let first = cluster.leader().await;
     cluster.net().cut(cluster.master_node(first));
     let second = until("another leader", LIMIT, async || {
         let leader = cluster.leader().await;
