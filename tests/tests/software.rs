@@ -77,8 +77,9 @@ async fn redis_keeps_what_it_is_told() {
     assert_eq!(good(ask(&["save"]).await), "OK\n");
     let owner = ["stat", "--format", "%U", "/data", "/data/dump.rdb"];
     assert_eq!(inside(&cluster, "db", &owner).await, "redis\nredis\n");
-    let said = good(cluster.run(LIMIT, &["logs", "db"]).await);
-    assert!(said.contains("Ready to accept connections"), "{said}");
+    let said = async || good(cluster.run(LIMIT, &["logs", "db"]).await);
+    until("its log", LIMIT, async || said().await.contains("Ready to accept connections").then_some(()))
+        .await;
     // Its user is told to end, too.
     good(cluster.run(LIMIT, &["kill", "--grace", "100s", "db"]).await);
     assert_eq!(end(&cluster, "db").await, 0);
