@@ -15,7 +15,7 @@ use proffer_client::access;
 use proffer_client::credentials::Credentials;
 use proffer_identity::authority::{Authority, Key};
 use proffer_identity::client::Client;
-use proffer_identity::keyring::{Keyring, dir_of, open_authority, record_of};
+use proffer_identity::keyring::{Keyring, dir_of, is_encryption_required, open_authority, record_of};
 use proffer_identity::seal::ClusterKey;
 use proffer_identity::token::Token;
 use proffer_tests::cluster::secure::{agents_joined, require_tls};
@@ -152,6 +152,10 @@ async fn a_running_cluster_is_secured_and_no_task_notices() {
         text.lines().any(|line| line.contains("task.output") && line.contains("/later"))
     })
     .await;
+    // It may be a follower, which the refusals above did not wait for.
+    let keys = dir_of(&cluster.masters[0].dir);
+    until_true("the first master has stored that TLS is required", LIMIT, || is_encryption_required(&keys))
+        .await;
     // A master that starts without the others knows it before it has heard of anything.
     cluster.masters.iter_mut().for_each(proffer_tests::cluster::Daemon::kill);
     cluster.masters[0].start();
