@@ -115,6 +115,8 @@ volumes: {data: }";
         desk.reaches("shop/app", "db", "shop/db").await;
         desk.ok("proffer service restart eng/shop/vpn --wait").await;
     }
+    // `app` is not in that deployment, and is replaced only after the old `vpn` has ended.
+    desk.reaches("shop/app", "127.0.0.1", "shop/vpn").await;
     let inside =
         |service: &str, script: &str| format!("proffer service exec eng/shop/{service} -- sh -c '{script}'");
     let name = desk.ok(&inside("vpn", "busybox hostname")).await;
