@@ -55,6 +55,11 @@ volumes: {site: }"#;
     cli.exits(0, &format!("volume move shop/shop__volume.site --to {other}")).await;
     cli.exits(0, "job create shop.mark --cpus 0.1 --volume /v=volume:shop/shop__files.data --image lib/box:1 -- touch /v/data/job").await;
     cli.exits(0, "job run shop.mark --wait").await;
+    // A move does not wait for the users of a shared volume to start again.
+    until("`db` on the other agent", LIMIT, async || {
+        services.api.running("/shop/db").await.into_iter().find(|task| task["slaveId"] == other)
+    })
+    .await;
     let found = inside(
         &cli,
         "db",
