@@ -108,6 +108,12 @@ async fn a_change_that_cannot_succeed_leaves_the_old_service_running() {
     assert!(pruned.code != Some(0) && cli.json("service show shop/next").await["running"] == 0, "{pruned:?}");
     assert_eq!(cli.json("service show shop/new").await["running"], 1);
     cli.exits(0, &format!("agent deactivate {}", cli.exits(0, "-q agent list").await.0.trim())).await;
+    // The daemon learns of that only with its next list of the agents.
+    until("a refused dry run", LIMIT, async || {
+        let route = "/proffer/v1/dry-run/POST/services/shop/new::restart?strict=true";
+        (services.api.call("GET", route, Value::Null).await.status == 422).then_some(())
+    })
+    .await;
     assert!(cli.exits(2, "service restart shop/new").await.1.contains("takes no tasks"));
     ran_on();
 }
