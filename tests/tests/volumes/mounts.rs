@@ -76,6 +76,7 @@ async fn a_volume_outlives_a_reset_of_its_agent() {
     let old = create(&cluster, "db/pg", "").await;
     good(sh(&cluster, "db/pg", "echo kept > data/rows").await);
     cluster.agents[0].stop().await;
+    until_volume(&cluster, "db/pg", "agent_connected", false).await;
     good(cli(&cluster, &format!("agent gone {} --yes", old["agent_id"].as_str().expect("an id"))).await);
     let (work, config) = (cluster.agents[0].dir.clone(), cluster.dir().join("no-settings"));
     let dirs =
