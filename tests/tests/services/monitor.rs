@@ -240,9 +240,11 @@ async fn a_crash_is_found_with_its_output_after_the_masters_have_forgotten_it() 
     let Services { cluster, api } = start().await;
     let (cli, master, marker) =
         (Cli(&cluster), &cluster.masters[0].address, cluster.dir().join("marks/crashed"));
+    // A line gets its time when the log pump reads it, so each waits until the one before is in the log.
     let script = format!(
         "[ -e {0} ] && {{ echo 5 again; exec sleep 3600; }}; touch {0}; \
-         for n in 1 3; do echo $n out; sleep 0.3; echo $((n + 1)) Err >&2; sleep 0.3; done; exit 7",
+         seen() {{ until [ -e {0}.$1 ]; do sleep 0.1; done; }}; \
+         for n in 1 3; do echo $n out; seen $n; echo $((n + 1)) Err >&2; seen $((n + 1)); done; exit 7",
         marker.display()
     );
     api.ok("POST", "/proffer/v1/services", json!({"id": "/api", "cmd": script, "cpus": 0.01, "mem": 16}))
@@ -254,6 +256,10 @@ async fn a_crash_is_found_with_its_output_after_the_masters_have_forgotten_it() 
         good(ran(command, LIMIT).await)
     };
     let numbers = |text: &str| String::from_iter(text.lines().filter_map(|line| line.rsplit(' ').nth(1)));
+    for seen in ["1", "12", "123", "1234"] {
+        until(seen, LIMIT, async || (numbers(&logs("--since 1h").await) == seen).then_some(())).await;
+        fs::write(marker.with_extension(seen.len().to_string()), "").expect("a file of ours");
+    }
     until("both tasks", LIMIT, async || (numbers(&logs("--since 1h").await) == "12345").then_some(())).await;
     cli.exits(0, "job create services.sweep --role services --array 1100 --cpus 0.05 --mem 32MiB -- true")
         .await;
