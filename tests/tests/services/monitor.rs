@@ -111,6 +111,19 @@ async fn start() -> Services {
     services
 }
 
+/// The output of a command that lists problems. The leader leaves out those of the daemon if that takes more than 3 s.
+async fn complete(list: impl AsyncFn() -> String) -> String {
+    until("the daemon's problems", LIMIT, async || {
+        Some(list().await).filter(|it| !it.contains("The state of services is unknown"))
+    })
+    .await
+}
+
+async fn problems(cli: &Cli<'_>) -> Value {
+    let text = complete(async || cli.exits(0, "-o json problems").await.0).await;
+    serde_json::from_str(&text).expect("one JSON document")
+}
+
 /// A service whose check prints a secret, and fails while the file `sick` exists.
 fn patient(cluster: &Cluster, id: &str) -> Value {
     let check = format!("echo token-of-the-check; test ! -e {}", cluster.dir().join("sick").display());
@@ -127,7 +140,7 @@ async fn every_kind_of_destination_learns_of_a_problem_and_of_its_end_after_a_fa
     let (hooks, cli) = (Hooks::start().await, Cli(&cluster));
     api.ok("POST", "/proffer/v1/services", patient(&cluster, "/web")).await;
     api.deployed().await;
-    assert_eq!(cli.json("problems").await, json!({"problems": []}));
+    assert_eq!(problems(&cli).await, json!({"problems": []}));
     for (name, rest) in [
         ("slow", format!("{}/slow", hooks.0)),
         ("moved", format!("{}/moved", hooks.0)),
@@ -161,8 +174,8 @@ async fn every_kind_of_destination_learns_of_a_problem_and_of_its_end_after_a_fa
     assert!(
         hooks.told("/hook-secret", "problems", "slow").await["cause"].to_string().contains("no response")
     );
-    assert!(cli.exits(0, "status").await.0.contains("Down: /web is unhealthy"));
-    let listed = cli.json("problems").await["problems"][0].take();
+    assert!(complete(async || cli.exits(0, "status").await.0).await.contains("Down: /web is unhealthy"));
+    let listed = problems(&cli).await["problems"][0].take();
     assert_eq!(listed["since"], told["since"]);
 
     cluster.services[0].kill();
@@ -215,8 +228,8 @@ async fn a_team_gets_and_sees_only_its_own_and_names_no_role() {
         command.env("PROFFER_TOKEN", &token);
         good(ran(command, LIMIT).await)
     };
-    let seen =
-        [as_team("problems").await, as_team("history").await, json!(hooks.bodies("/eng-secret")).to_string()];
+    let listed = complete(async || as_team("problems").await).await;
+    let seen = [listed, as_team("history").await, json!(hooks.bodies("/eng-secret")).to_string()];
     assert!(seen.iter().all(|it| it.contains("/eng/huge") && !it.contains("ads")), "{seen:?}");
     assert_eq!(team.call("GET", "/proffer/v1/history?object=ads/huge", Value::Null).await.status, 404);
     let mut pool = proffer_client::orders::SetSettingRequest::default();
@@ -311,7 +324,7 @@ async fn a_failed_job_is_a_problem_until_it_succeeds_and_a_stopped_run_is_none()
     cli.exits(0, &format!("job create report --cpus 0.1 -- test -e {}", marker.display())).await;
     cli.exits(1, "job run report --wait").await;
     let objects = async || {
-        let all = cli.json("problems").await["problems"].take();
+        let all = problems(&cli).await["problems"].take();
         Vec::from_iter(all.as_array().into_iter().flatten().map(|it| it["object"].clone()))
     };
     assert_eq!(
@@ -424,7 +437,7 @@ async fn a_full_volume_stays_a_problem_while_no_leader_has_measured_it() {
     })
     .await;
     problem(&Cli(&cluster), "service_unhealthy").await;
-    let after = Cli(&cluster).json("problems").await["problems"].take();
+    let after = problems(&Cli(&cluster)).await["problems"].take();
     assert!(after.as_array().into_iter().flatten().any(|it| it["object"] == before["object"]), "{after}");
     cluster.agents[0].start();
     Cli(&cluster).exits(0, "service remove db --wait").await;
