@@ -15,7 +15,7 @@ impl Desk {
 
     /// Waits until `client` gets `expected` from `server`, and checks that it then gets nothing else.
     async fn reaches(&self, client: &str, server: &str, expected: &str) {
-        self.until(&fetch(client, server, 1), expected).await;
+        self.until(&attempt(client, server), expected).await;
         assert_eq!(
             self.ok(&fetch(client, server, 8)).await,
             format!("{expected}\n").repeat(8),
@@ -29,8 +29,15 @@ fn add(name: &str) -> String {
 }
 
 fn fetch(client: &str, server: &str, times: usize) -> String {
-    let once = format!("busybox timeout 3 busybox wget -qO- http://{server}/;");
+    let once = format!("busybox wget -qO- http://{server}/;");
     format!("proffer service exec eng/{client} -- sh -ec '{}'", once.repeat(times))
+}
+
+/// For a server that may not be reachable, where a dropped packet would block a [`fetch`] for minutes.
+fn attempt(client: &str, server: &str) -> String {
+    format!(
+        "proffer service exec eng/{client} -- sh -ec 'busybox timeout 3 busybox wget -qO- http://{server}/;'"
+    )
 }
 
 #[tokio::test]
@@ -90,7 +97,7 @@ networks: {back: {ipam: {config: [{subnet: 172.29.2.0/24}]}}}";
     desk.reaches("shop/web", "172.29.2.9", "shop/db").await;
     desk.reaches("blog/web", "172.29.2.9", "blog/db").await;
     desk.reaches("shop/db", "172.29.2.9", "shop/db").await;
-    desk.ok(&format!("! {}", fetch("shop/other", "172.29.2.9", 1))).await;
+    desk.ok(&format!("! {}", attempt("shop/other", "172.29.2.9"))).await;
     desk.says(&fetch("shop/alone", "other", 1), 1, "bad address").await;
 }
 
@@ -148,7 +155,7 @@ async fn no_team_takes_an_address_in_a_network_that_it_shares() {
     desk.serve_project("shop", &text);
     desk.ok(&add("shop")).await;
     desk.reaches("shop/web", "db", "shop/db").await;
-    desk.ok(&format!("! {}", fetch("shop/web", "172.29.2.9", 1))).await;
+    desk.ok(&format!("! {}", attempt("shop/web", "172.29.2.9"))).await;
 }
 
 #[tokio::test]
