@@ -9,8 +9,9 @@ async fn one_task_end_to_end_with_one_master() {
     let cluster = Cluster::start(Options { containerizer: best(), ..Options::default() }).await;
     let hi = cluster.run(LIMIT, &["run", "--", "echo", "hi"]).await;
     assert_eq!((hi.code, hi.stdout.as_str()), (Some(0), "hi\n"), "{hi:?}");
-    let framework =
-        hi.stderr.lines().next().and_then(|line| line.strip_prefix("framework ")).expect("its id");
+    // A slow subscription adds this notice.
+    let first = hi.stderr.lines().find(|line| !line.contains("no leader has responded yet"));
+    let framework = first.and_then(|line| line.strip_prefix("framework ")).expect("its id");
 
     let show = json(cluster.run(LIMIT, &["-o", "json", "task", "show", &format!("{framework}/echo")]).await);
     let text = |key: &str| show[key].as_str().unwrap_or_default().to_owned();
