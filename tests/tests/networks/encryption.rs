@@ -241,8 +241,12 @@ async fn a_blocked_port_delays_encryption_and_later_stops_traffic() {
         cli(&cluster, "-o json problems").await.stdout.contains("agent_encryption").then_some(())
     })
     .await;
-    let checked = cli(&cluster, "network check shop").await;
-    assert!(checked.code == Some(1) && checked.stdout.contains("UDP port 4794"), "{checked:?}");
+    // The other agent reconnects to report the same fault, and no path is tested meanwhile.
+    let checked = until("the check names the port", LIMIT, async || {
+        Some(cli(&cluster, "network check shop").await).filter(|it| it.stdout.contains("UDP port 4794"))
+    })
+    .await;
+    assert_eq!(checked.code, Some(1), "{checked:?}");
     assert!(state(&cluster).await == "on" && !tasks[0].reaches(server));
     good(cli(&cluster, "cluster set network-encryption false").await);
     tasks[0].connect(server).await;
