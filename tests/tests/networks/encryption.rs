@@ -156,7 +156,12 @@ async fn encryption_starts_rotates_and_ends_without_a_lost_packet() {
     let joined = Host::run(&cluster, "t2", 2, "--network shop").await;
     assert_eq!(joined.connect(server).await.1, joined.address);
     assert!(sent(&cluster) >= Some(before) && device(&cluster, 1, "peers").lines().count() == 2);
-    assert_eq!(json(cli(&cluster, "-o json network check shop").await)["mtu"], 1_440);
+    // That connection does not show that n0 has the new peer too.
+    let checked = until("all three reach each other", LIMIT, async || {
+        Some(cli(&cluster, "-o json network check shop").await).filter(|it| it.code == Some(0))
+    })
+    .await;
+    assert_eq!(json(checked)["mtu"], 1_440);
 
     // A stopped agent's tasks stay connected, and the others do not wait for it.
     let to_joined = tasks[0].connect(joined.serve(80)).await.0;
