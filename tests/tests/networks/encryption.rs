@@ -290,7 +290,8 @@ async fn a_node_behind_a_translated_address_is_reached_until_it_is_gone() {
     tasks[1].connect(servers[0]).await;
     cluster.agents[1].kill();
     good(cli(&cluster, &format!("agent gone {} --yes", agent["agent_id"].as_str().expect("an id"))).await);
+    // A slow connection also looks cut off, so that is no sign that the agent has removed the peer.
+    until_true("the peer is removed", LIMIT, || device(&cluster, 0, "peers").is_empty()).await;
     tasks[1].until_cut_off(servers[0]).await;
-    assert_eq!(device(&cluster, 0, "peers"), "");
     ran_on();
 }
