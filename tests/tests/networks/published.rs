@@ -197,7 +197,14 @@ async fn the_edge_proxy_leaves_host_ports_while_the_network_is_encrypted() {
         assert!(std::io::read_to_string(stream).expect("a response").ends_with(TEXT));
     };
     let over_udp = || {
-        let is_echoed = || socket.send(TEXT.as_bytes()).and_then(|_| socket.recv(&mut [0])).is_ok();
+        // A late echo from an earlier capture must not end this one before its datagram has crossed.
+        let text = format!("{TEXT} {}", marker());
+        let next_is_own = || {
+            let mut echo = [0; 512];
+            socket.recv(&mut echo).ok().map(|length| &echo[..length] == text.as_bytes())
+        };
+        let is_echoed =
+            || socket.send(text.as_bytes()).is_ok() && std::iter::from_fn(next_is_own).any(|is_own| is_own);
         assert!((0..100).any(|_| is_echoed()), "no datagram returns");
     };
     edge.connect(public).await;
