@@ -32,6 +32,13 @@ async fn stopped(masters: usize) -> Cluster {
     let mut cluster = Cluster::start(Options { masters, agents: 0, ..Options::default() }).await;
     // Something to write about.
     drop(Framework::connect(&cluster.addresses(), info("x")).await);
+    // Two of three elect a leader, while the third may not yet have stored its cluster or be handling SIGTERM.
+    let admin = cluster.admin();
+    until("entries on every master", LIMIT, async || {
+        let rows = admin.masters().await.ok()?;
+        (rows.iter().filter(|row| row.index > 0).count() == masters).then_some(())
+    })
+    .await;
     for master in &mut cluster.masters {
         assert!(master.stop().await.success());
     }
