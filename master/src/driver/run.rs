@@ -441,7 +441,7 @@ impl Driver {
                 if matches!(call, Call::AgentAlive { .. } | Call::AgentStatuses { .. }) {
                     self.signals.agent_request();
                 }
-                if matches!(call, Call::AgentRevocable { .. }) {
+                if matches!(call, Call::AgentRevocable { .. } | Call::AgentLostPeers { .. }) {
                     // It changes what readers see, even if it has no effect.
                     self.glance = None;
                 }

@@ -97,6 +97,7 @@ impl Agents {
             epoch,
             agent: None,
             greeted: false,
+            has_lost_peers: false,
             greet: Some(greet),
             listing: Listing::new(self.listings.for_connection()),
             inbound,
@@ -254,6 +255,8 @@ struct Listener {
     /// Who it said it is, once it has an id.
     agent: Option<AgentId>,
     greeted: bool,
+    /// Whether its last pong named any. The broker must then learn of an empty list too.
+    has_lost_peers: bool,
     /// Until the first message has come.
     greet: Option<oneshot::Sender<Greeting>>,
     /// What it has begun to list.
@@ -291,12 +294,12 @@ impl Listener {
     }
 
     async fn hear(&mut self, mut message: pb::AgentMessage) -> Result<(), Status> {
-        let (mut figures, mut is_stopping, mut peers) = (None, false, Vec::new());
+        let (mut figures, mut is_stopping, mut peers) = (None, false, None::<Vec<_>>);
         for item in &mut message.items {
             if let Some(pb::agent_item::Item::Pong(pong)) = &mut item.item {
                 figures = pong.figures.take().or(figures);
                 is_stopping |= pong.stopping;
-                peers.extend(pong.lost_agent_ids.drain(..).map(AgentId));
+                peers.get_or_insert_default().extend(pong.lost_agent_ids.drain(..).map(AgentId));
             }
         }
         if let Some(greet) = self.greet.take()
@@ -354,7 +357,8 @@ impl Listener {
             self.tell(call).await?;
         }
         self.tell_statuses(&mut statuses).await?;
-        if !peers.is_empty() {
+        if let Some(peers) = peers.filter(|it| self.has_lost_peers || !it.is_empty()) {
+            self.has_lost_peers = !peers.is_empty();
             self.tell(Call::AgentLostPeers { connection, peers }).await?;
         }
         if is_stopping { self.tell(Call::AgentStopping { connection }).await } else { Ok(()) }

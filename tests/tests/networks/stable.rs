@@ -160,3 +160,43 @@ async fn a_node_avoids_the_instances_that_it_cannot_reach() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn broken_tunnel_paths_are_problems_until_they_work_again() {
+    let Some(cluster) = prepare("broken_tunnel_paths_are_problems_until_they_work_again", 3) else { return };
+    let cluster = cluster.started().await;
+    good(cli(&cluster, "network create shop --role *").await);
+    let nodes = [0, 1, 2].map(|agent| Host::node(&cluster, agent).address);
+    for agent in 0..3 {
+        Host::run(&cluster, &format!("t{agent}"), agent, "--network shop").await;
+    }
+    // A node misses only the peers that have responded before.
+    for agent in 0..3 {
+        let responders = "set seen { type ipv4_addr; flags dynamic; }; chain in { type filter hook input priority -500; \
+                          icmp type echo-reply add @seen { ip saddr }; }";
+        on_node(&cluster, agent, &format!("nft 'table ip site {{ {responders}; }}'"));
+        until_true("responses of both peers", LIMIT, || {
+            let set = on_node(&cluster, agent, "nft list set ip site seen");
+            set.split_once("elements").is_some_and(|(_, addresses)| addresses.contains(','))
+        })
+        .await;
+    }
+    let cut = |peer: usize| format!("nft add rule ip site in ip saddr {} udp dport 4789 drop", nodes[peer]);
+    for (change, expected) in [
+        (cut(1), &["n0 agent_path_broken", "n1 agent_path_broken"][..]),
+        (cut(2), &["n0 agent_isolated"]),
+        ("nft flush table ip site".into(), &[]),
+    ] {
+        on_node(&cluster, 0, &change);
+        until(&format!("the problems {expected:?}"), LIMIT, async || {
+            let list = crate::json(cli(&cluster, "-o json problems").await);
+            let name = |it: &serde_json::Value| {
+                Some(format!("{} {}", it["machine"].as_str()?, it["kind"].as_str()?))
+            };
+            let mut found = Vec::from_iter(list["problems"].as_array()?.iter().filter_map(name));
+            found.sort();
+            (found == expected).then_some(())
+        })
+        .await;
+    }
+}

@@ -1,6 +1,6 @@
 //! Sessions of agents.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use proffer_allocator::Event;
@@ -41,6 +41,8 @@ pub(crate) struct AgentSession {
     pub(crate) pings: u64,
     /// The agents that have reported, during its present silence, that their nodes cannot reach its node.
     pub(crate) lost_by: BTreeSet<AgentId>,
+    /// The agents whose nodes it cannot reach although they respond to this leader, and since when.
+    pub(crate) broken_paths: BTreeMap<AgentId, u64>,
     connection: Option<ConnectionId>,
     /// Its current attachment; `None` until the session is open.
     attachment: Option<u64>,
@@ -72,6 +74,7 @@ impl AgentSession {
         Self {
             heard_at: now,
             lost_by: BTreeSet::new(),
+            broken_paths: BTreeMap::new(),
             pings: 0,
             connection: None,
             attachment: None,
@@ -352,6 +355,7 @@ impl Broker {
             session.absent_since = self.now;
         }
         session.cleaning.clear();
+        session.broken_paths.clear();
         self.pause(registry, agent);
         Some(agent)
     }

@@ -1,5 +1,7 @@
 //! Detects silent agents long before they are unreachable. Suspicion closes the session, so only an attachment ends it.
 
+use std::collections::BTreeSet;
+
 use proffer_allocator::Event;
 use proffer_registry::Registry;
 use proffer_types::agent::Contact;
@@ -18,6 +20,10 @@ const SUSPECT_MS: u64 = 10_000;
 const SUSPECT_MS_PER_AGENT: u64 = 5;
 /// Time for services to ask for replacements, before the role's other waiting work can take the room under its limit.
 const DISCOUNT_DELAY_MS: u64 = 2_000;
+/// A path is broken after this many times the silence of a suspect. By then its node has pinged all peers again.
+const BROKEN_PATH_PERIODS: u64 = 4;
+/// Per agent. A partition of the tunnels would otherwise take quadratic memory.
+const BROKEN_PATHS_MAX: usize = 8;
 
 impl Broker {
     fn suspect_ms(&self) -> u64 {
@@ -94,16 +100,31 @@ impl Broker {
         peers: &[AgentId],
     ) {
         let Some((witness, _)) = self.agent_of(connection) else { return };
-        for peer in
-            std::collections::BTreeSet::from_iter(peers).into_iter().filter_map(|id| registry.agent(*id))
-        {
+        let mut responsive = Vec::new();
+        let heard_after = self.now.saturating_sub(self.suspect_ms());
+        for peer in BTreeSet::from_iter(peers).into_iter().filter_map(|id| registry.agent(*id)) {
             if peer.is_reachable() && peer.contact == Contact::Restarting {
                 self.propose_contact(peer, Contact::Suspect);
             }
             if let Some(session) = self.agents.get_mut(&peer.id) {
                 session.lost_by.insert(witness);
+                responsive.extend((session.is_open() && session.heard_at >= heard_after).then_some(peer.id));
             }
         }
+        if let Some(session) = self.agents.get_mut(&witness) {
+            let since = |peer| (peer, session.broken_paths.get(&peer).copied().unwrap_or(self.now));
+            session.broken_paths = responsive.into_iter().take(BROKEN_PATHS_MAX).map(since).collect();
+        }
+    }
+
+    /// For each agent, the peers that its node has not reached for some time, although both agents were in contact.
+    pub fn broken_paths(&self) -> impl Iterator<Item = (AgentId, Vec<AgentId>)> {
+        let min_ms = self.suspect_ms() * BROKEN_PATH_PERIODS;
+        self.agents.iter().filter_map(move |(agent, session)| {
+            let broken = session.broken_paths.iter().filter(|(_, since)| **since + min_ms <= self.now);
+            let peers = Vec::from_iter(broken.map(|(peer, _)| *peer));
+            (!peers.is_empty()).then_some((*agent, peers))
+        })
     }
 
     pub(crate) fn contact_changed(&mut self, registry: &Registry, agent: AgentId, contact: Contact) {

@@ -54,6 +54,8 @@ pub struct View {
     pub unfiltered_offers: Arc<Vec<LiveOffer>>,
     /// Agents with an open session.
     pub connected: Arc<std::collections::BTreeSet<AgentId>>,
+    /// For each agent, some of the connected agents whose nodes it does not reach through the tunnel.
+    pub broken_paths: Arc<std::collections::BTreeMap<AgentId, Vec<AgentId>>>,
     pub volume_reports: VolumeReports,
     /// The roles on whose behalf preemption is active, paused or blocked.
     pub preemption: Arc<std::collections::BTreeMap<Role, proffer_broker::preemption::RoleState>>,
@@ -77,6 +79,7 @@ impl View {
             registry: Seen::new(registry, Sight::master()),
             unfiltered_offers: Arc::default(),
             connected: Arc::default(),
+            broken_paths: Arc::default(),
             volume_reports: Arc::default(),
             preemption: Arc::default(),
             revocable: Arc::default(),

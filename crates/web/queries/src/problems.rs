@@ -18,6 +18,7 @@ const AGENTS_MAX: usize = 100;
 const NAMES_MAX: usize = 5;
 /// From this share of its size on, a volume fills up.
 const FILLING_PERCENT: u64 = 80;
+const CHECK_PATHS: &str = "`proffer network check` names the paths that fail, and the port to open";
 
 /// Those that the caller may see. A start that the masters do not know is `now_ms`.
 pub fn find(view: &View, now_ms: u64) -> Vec<Problem> {
@@ -195,11 +196,24 @@ fn of_agent(view: &View, agent: &Agent, are_most_others_up: bool, now_ms: u64) -
         let cause =
             "Most other nodes do not respond to its pings through the tunnel, although it reaches the leader";
         let problem = problem(kind::AGENT_ISOLATED, Severity::Critical, "is cut off from named networks");
-        found.push(
-            problem.because(cause, "`proffer network check` names the paths that fail, and the port to open"),
+        found.push(problem.because(cause, CHECK_PATHS));
+    } else if let Some(peers) = unreached_peers(view, agent) {
+        let cause = format!(
+            "Its pings through the tunnel get no response from {peers}, although the leader reaches all these agents"
         );
+        let problem =
+            problem(kind::AGENT_PATH_BROKEN, Severity::Warning, "cannot reach all nodes of named networks");
+        found.push(problem.because(&cause, CHECK_PATHS));
     }
     found
+}
+
+/// The hosts to which an agent's paths are broken, except those whose own problem explains that.
+fn unreached_peers(view: &View, agent: &Agent) -> Option<String> {
+    let peers = view.broken_paths.get(&agent.id)?.iter().filter_map(|id| view.registry.agent(*id));
+    let peers = peers.filter(|it| !it.is_silent() && !it.info.conditions.isolated);
+    let hosts = Vec::from_iter(peers.map(|it| it.info.hostname.as_str()));
+    (!hosts.is_empty()).then(|| hosts.join(", "))
 }
 
 fn volumes(view: &View) -> Vec<Problem> {

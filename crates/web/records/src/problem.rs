@@ -19,6 +19,7 @@ pub mod kind {
     pub const AGENT_DEVICES: &str = "agent_devices";
     pub const AGENT_FIREWALL: &str = "agent_firewall";
     pub const AGENT_ISOLATED: &str = "agent_isolated";
+    pub const AGENT_PATH_BROKEN: &str = "agent_path_broken";
     pub const AGENT_ENCRYPTION: &str = "agent_encryption";
     pub const AGENT_DRAINING: &str = "agent_draining";
     pub const VOLUME_UNAVAILABLE: &str = "volume_unavailable";

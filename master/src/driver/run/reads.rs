@@ -19,6 +19,7 @@ pub(super) struct Glance {
     demands: Arc<proffer_broker::Demands>,
     offers: Arc<Vec<LiveOffer>>,
     connected: Arc<BTreeSet<AgentId>>,
+    broken_paths: Arc<BTreeMap<AgentId, Vec<AgentId>>>,
     volume_reports: proffer_queries::VolumeReports,
     revocable: Arc<BTreeMap<AgentId, proffer_types::Resources>>,
 }
@@ -86,18 +87,20 @@ impl Driver {
             offers: Arc::new(broker.offers().cloned().collect()),
             demands: Arc::new(broker.demands()),
             connected: Arc::new(broker.connected_agents().collect()),
+            broken_paths: Arc::new(broker.broken_paths().collect()),
             revocable: Arc::new(broker.revocable_estimates().clone()),
             volume_reports: Arc::new(
                 broker.volume_reports().map(|(agent, all)| (agent, all.clone())).collect(),
             ),
         });
         let (volume_reports, revocable) = (glance.volume_reports.clone(), glance.revocable.clone());
-        let demands = glance.demands.clone();
+        let (demands, broken_paths) = (glance.demands.clone(), glance.broken_paths.clone());
         let (offers, connected) = (glance.offers.clone(), glance.connected.clone());
         Some(View {
             registry: Seen::new(self.replica.registry().clone(), Sight::master()),
             unfiltered_offers: offers,
             connected,
+            broken_paths,
             volume_reports,
             preemption: Arc::new(broker.preemption_states()),
             revocable,

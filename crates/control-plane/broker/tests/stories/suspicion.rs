@@ -95,3 +95,32 @@ fn reports_from_before_an_agents_last_message_do_not_count() {
     assert_eq!(after(&mut h, 1, &agents), [Normal; 3]);
     assert_eq!(after(&mut h, 12, &agents[1..]), [Suspect, Normal, Normal]);
 }
+
+/// Lets time pass while `alive` respond, and the first agent cannot reach the node of the last. Returns whether that is a broken path.
+fn is_broken_after(h: &mut Harness, seconds: u64, agents: &[TestAgent], alive: usize) -> bool {
+    for _ in 0..seconds {
+        report(h, &agents[..1], &agents[2]);
+        after(h, 1, &agents[..alive]);
+    }
+    Vec::from_iter(h.broker.broken_paths()) == [(agents[0].id, vec![agents[2].id])]
+}
+
+#[test]
+fn a_path_between_agents_in_contact_is_broken_until_it_is_no_longer_reported() {
+    let (mut h, agents) = cluster(3);
+    for _ in 0..2 {
+        assert!(!is_broken_after(&mut h, 39, &agents, 3));
+        assert!(is_broken_after(&mut h, 1, &agents, 3));
+        h.tell(Call::AgentLostPeers { connection: agents[0].connection, peers: Vec::new() });
+        assert_eq!(h.broker.broken_paths().count(), 0);
+    }
+}
+
+#[test]
+fn a_machine_that_has_just_returned_has_no_broken_path() {
+    let (mut h, mut agents) = cluster(3);
+    assert!(!is_broken_after(&mut h, 60, &agents, 2));
+    h.attach(&mut agents[2]);
+    assert!(!is_broken_after(&mut h, 39, &agents, 3));
+    assert!(is_broken_after(&mut h, 1, &agents, 3));
+}
