@@ -19,12 +19,12 @@ async fn a_framework_keeps_its_id_and_tasks_when_masters_fail() {
     let (first, follower) =
         (leader(&cluster).await, cluster.masters[cluster.follower().await].address.clone());
     let get = async |address: &str| {
-        Http::connect(address).await.request(&format!("GET {PATH}?a=b"), &[], b"").await
+        Http::connect(address).await.request(&format!("GET {PATH}?a=ü"), &[], b"").await
     };
     let reply = get(&first).await;
     assert_eq!((reply.status, reply.header("Allow")), (405, Some("POST")));
     let reply = get(&follower).await;
-    assert_eq!((reply.status, reply.header("Location")), (307, Some(&*format!("http://{first}{PATH}?a=b"))));
+    assert_eq!((reply.status, reply.header("Location")), (307, Some(&*format!("http://{first}{PATH}?a=ü"))));
     let info = json!({"id": {"value": "20f2-0007"}});
     let reply = Http::connect(&follower).await.post(&[JSON], subscription(info.clone()).to_string()).await;
     assert_eq!((reply.status, reply.header("Location")), (307, Some(&*format!("http://{first}{PATH}"))));

@@ -301,6 +301,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_frameworks_header_keeps_utf_8() {
+        let headers = vec![pb::Header { name: "location".into(), value: "/größe".into() }];
+        let answer =
+            Answer { head: pb::ResponseHead { status: 201, headers }, body: AnswerBody::Whole(Bytes::new()) };
+        assert_eq!(response(answer).headers()[header::LOCATION], "/größe".as_bytes());
+    }
+
+    #[test]
     fn paths_are_divided_between_master_and_framework() {
         for (path, name, prefix, rest) in [
             ("/v2/apps//a", "marathon", "", "/v2/apps//a"),

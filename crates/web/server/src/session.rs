@@ -199,6 +199,11 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_redirect_keeps_utf_8() {
+        assert_eq!(lead_to("/ui/tasks/größe").headers()[header::LOCATION], "/ui/tasks/größe".as_bytes());
+    }
+
+    #[test]
     fn one_lands_on_pages_of_this_site_only() {
         for page in ["/ui", "/ui/tasks?state=RUNNING&q=a%20b", "/ui?x=1", "/ui/agents/agt_1"] {
             assert_eq!(landing(page), page);
