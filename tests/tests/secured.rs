@@ -7,9 +7,10 @@ mod roles;
 
 use std::fs;
 use std::net::SocketAddr;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::signal::Signal;
 use proffer_client::AdminClient;
 use proffer_client::access;
 use proffer_client::credentials::Credentials;
@@ -370,4 +371,22 @@ async fn half_open_handshakes_by_the_thousand_keep_nobody_out() {
     cluster.masters[other].start();
     until("it follows again", LIMIT, in_contact).await;
     drop(strangers);
+}
+
+#[tokio::test]
+async fn init_makes_the_keys_on_its_own_master_even_if_that_is_a_slow_follower() {
+    let cluster = Cluster::start(Options { masters: 3, agents: 0, ..Options::default() }).await;
+    founded(&cluster).await;
+    let own = cluster.follower().await;
+    cluster.masters[own].signal(Signal::SIGSTOP);
+    let resume = async {
+        // Longer than `init` waits for the first response.
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        cluster.masters[own].signal(Signal::SIGCONT);
+    };
+    good(tokio::join!(Box::pin(on_master(&cluster, own, &["init", "--skip-checks"])), resume).0);
+    let has_keys =
+        |it: &usize| Keyring::open(&dir_of(&cluster.masters[*it].dir)).expect("readable").is_some();
+    assert_eq!(Vec::from_iter((0..3).filter(has_keys)), [own]);
+    assert_eq!(cluster.end(), Vec::<String>::new());
 }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use proffer_client::access::{self, GetAccessResponse, Order, Secure};
 use proffer_client::orders::SetSettingRequest;
@@ -237,7 +237,7 @@ async fn start(
     }
     let mut service = Service::start("master", places, runs)?.with_progress(out);
     if is_insecure {
-        secure(master).await?;
+        secure(master, &mut service).await?;
     }
     ready(master, &mut service).await
 }
@@ -331,36 +331,42 @@ fn write(
 }
 
 /// Gives keys to a cluster that runs without. The leader makes them, so this machine's master must lead.
-async fn secure(master: &Master) -> Result<(), Failure> {
+async fn secure(master: &Master, service: &mut Service) -> Result<(), Failure> {
     // Nobody speaks anything else there yet.
     credentials::set(None);
     let admin = AdminClient::new(&[master.local.to_string()]);
-    let masters = match admin.clone().with_deadline(LOOK_TIMEOUT).masters().await {
-        Ok(masters) => masters,
-        // It has `secure` in its settings, and is about to make its keys.
-        Err(_) => return Ok(()),
-    };
-    let own = MasterId(master.id);
-    let leads = masters.iter().any(|row| row.id == own && row.role == MasterRole::Leader);
-    if !leads {
-        admin.transfer_leadership(Some(own)).await?;
+    let (own, began) = (MasterId(master.id), Instant::now());
+    // A master with `secure` in its settings makes its keys by itself, and refuses these calls until then.
+    while Keyring::open(&master.keys_dir).map_err(root::unusable)?.is_none() {
+        let why = match admin.clone().with_deadline(look_timeout(began)).masters().await {
+            Ok(masters) if masters.iter().any(|row| row.id == own && row.role == MasterRole::Leader) => {
+                access::change(&admin, Order::Secure(Secure {})).await?;
+                break;
+            }
+            // The call only starts a transfer, which Raft abandons after an election timeout.
+            Ok(_) => admin.transfer_leadership(Some(own)).await.map(|_| "it is not the leader yet".into())?,
+            Err(error) => error.to_string(),
+        };
+        service.pause(&why).await?;
     }
-    access::change(&admin, Order::Secure(Secure {})).await?;
     Ok(())
+}
+
+/// A slow machine needs longer for every call.
+fn look_timeout(began: Instant) -> Duration {
+    LOOK_TIMEOUT.max(began.elapsed() / 2)
 }
 
 /// Waits until the master has keys and answers to them.
 async fn ready(master: &Master, service: &mut Service) -> Result<AdminClient, Failure> {
-    let began = std::time::Instant::now();
+    let began = Instant::now();
     loop {
-        // A slow machine needs longer for every handshake.
-        let timeout = LOOK_TIMEOUT.max(began.elapsed() / 2);
         let why = match Keyring::open(&master.keys_dir).map_err(root::unusable)? {
             None => format!("there are no keys in {} yet", master.keys_dir.display()),
             Some(keyring) => {
                 let credentials = root::credentials(&keyring)?;
                 let admin = AdminClient::new(&[master.local.to_string()]).with_credentials(credentials);
-                match access::get(&admin.clone().with_deadline(timeout)).await {
+                match access::get(&admin.clone().with_deadline(look_timeout(began))).await {
                     Ok(access) if !access.authorities.is_empty() => return Ok(admin),
                     Ok(_) => "the cluster has no CA yet".into(),
                     Err(error) => error.to_string(),
