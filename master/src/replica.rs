@@ -91,7 +91,7 @@ struct Leadership {
     mono_ms: u64,
     /// Tags of the proposals that are not applied yet, in the order of the log.
     queue: VecDeque<Tag>,
-    /// This leader has begun the cluster, whose log therefore needs to suit no earlier version of the program.
+    /// This leader has taken part in founding the cluster, whose log therefore needs to suit no earlier version of the program.
     founded: bool,
 }
 
@@ -110,6 +110,8 @@ pub struct Replica {
     leadership: Option<Leadership>,
     /// The id and the first masters of a new cluster, until they are in the registry.
     founding: Option<(ClusterId, Vec<(MasterId, String)>)>,
+    /// Whether this master has started with an empty log.
+    is_new: bool,
     /// The highest log level that all masters know; 0 while one of them has not said so.
     known_level: u32,
     tags_used: u64,
@@ -129,6 +131,7 @@ impl Replica {
             leader_address: None,
             leadership: None,
             founding: None,
+            is_new: false,
             known_level: 0,
             tags_used: 0,
             outputs: Vec::new(),
@@ -186,8 +189,15 @@ impl Replica {
         Some(leadership.mono_ms + due.0.saturating_sub(leadership.cluster_ms))
     }
 
-    /// A new cluster was formed by these masters.
-    pub fn on_formed(&mut self, cluster: ClusterId, masters: Vec<(MasterId, String)>, now: Now) {
+    /// The cluster was formed by these masters. With `is_new`, this one has started with an empty log.
+    pub fn on_formed(
+        &mut self,
+        cluster: ClusterId,
+        masters: Vec<(MasterId, String)>,
+        is_new: bool,
+        now: Now,
+    ) {
+        self.is_new = is_new;
         self.founding = Some((cluster, masters));
         self.found(now);
     }
@@ -229,7 +239,10 @@ impl Replica {
                 cluster_ms,
                 mono_ms: now.mono_ms,
                 queue: VecDeque::new(),
-                founded: false,
+                // No master can join at the first level, so a new one is a founder.
+                founded: self.is_new
+                    && self.registry.cluster().is_some()
+                    && self.registry.level() == level::FIRST,
             });
             self.outputs.push(Output::Leads { epoch });
             self.found(now);
@@ -497,6 +510,31 @@ mod tests {
             AccessOrder::Admit { key, kind: NodeKind::Agent, name: "n".into(), token: None, master: None };
         assert_eq!(affects(join), Some(false));
         assert_eq!(affects(AccessOrder::RevokeNode { key }), Some(true));
+    }
+
+    /// A master with an earlier log must not: its cluster may have to return to the first release.
+    #[test]
+    fn a_founder_raises_the_version_if_the_first_leader_has_not() {
+        let (cluster, masters) = (ClusterId([7; 16]), vec![(MasterId(1), "a:1".to_owned())]);
+        for is_new in [true, false] {
+            let (mut replica, now) = (Replica::new(Settings::default()), Now::default());
+            replica.on_formed(cluster, masters.clone(), is_new, now);
+            let command = Command::Form { cluster, masters: masters.clone() };
+            let form = Entry { term: 1, time: ClusterTime(0), wall_ms: 0, caller: Caller::master(), command };
+            let data = proffer_wire::log::encode_entry(&form, level::FIRST);
+            replica.on_committed(&[LogEntry { index: 1, term: 1, data, change: false }], now);
+            replica.on_known_level(level::KNOWN, now);
+            replica.on_role(
+                RoleChange { term: 2, role: RaftRole::Leader, leader: Some(1), gate_open: true },
+                now,
+            );
+            for output in replica.take_outputs() {
+                if let Output::Propose { term, data, .. } = output {
+                    replica.on_committed(&[LogEntry { index: 2, term, data, change: false }], now);
+                }
+            }
+            assert_eq!(replica.registry().level(), if is_new { level::KNOWN } else { level::FIRST });
+        }
     }
 
     /// On an idle cluster, the empty entry of a new leader may be the last one for a long time.

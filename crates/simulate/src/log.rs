@@ -25,7 +25,7 @@ pub(crate) struct Log {
 impl Log {
     pub(crate) async fn run(mut self, mut proposals: UnboundedReceiver<Proposals>) {
         let shared = Arc::clone(&self.shared);
-        self.tell_all(|_| Event::Formed { cluster_id: ClusterId([0x5e; 16]) });
+        self.tell_all(|_| Event::Formed { cluster_id: ClusterId([0x5e; 16]), is_new: true });
         self.tell_all(|_| Event::Level(u8::try_from(level::KNOWN).ok()));
         let mut leader = 0;
         self.elect(leader, Vec::new());

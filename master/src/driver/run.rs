@@ -316,12 +316,12 @@ impl Driver {
 
     pub(super) fn on_raft(&mut self, event: RaftEvent, now: Now) {
         match event {
-            RaftEvent::Formed { cluster_id } => {
+            RaftEvent::Formed { cluster_id, is_new } => {
                 let cluster = ClusterId(cluster_id.0);
                 info!(cluster.id = %cluster, "the cluster is formed");
                 let masters =
                     self.settings.masters.iter().map(|(id, at)| (MasterId(*id), at.clone())).collect();
-                self.replica.on_formed(cluster, masters, now);
+                self.replica.on_formed(cluster, masters, is_new, now);
             }
             RaftEvent::Role(role) => {
                 let known = role.leader.and_then(|id| self.address_of(id));

@@ -143,7 +143,7 @@ impl World {
         });
         let now = self.master_now(n);
         if let Some(live) = &mut self.masters[n].live {
-            live.replica.on_formed(CLUSTER, founding, now);
+            live.replica.on_formed(CLUSTER, founding, live.core.status().last_index == 0, now);
             live.replica.on_known_level(level::KNOWN, now);
         }
         self.pump(n);

@@ -217,6 +217,8 @@ pub enum Event {
     Formed {
         /// The cluster.
         cluster_id: ClusterId,
+        /// Whether this node has started with an empty log.
+        is_new: bool,
     },
     /// Role, term, leader or gate changed.
     Role(RoleChange),

@@ -201,7 +201,7 @@ impl<'a> Node<'a> {
         let fetches = segments::start_fetches(shared, snapshots.clone())?;
         let cluster_id = lock(&shared.formation).cluster_id().expect("a node begins when formed");
         tracing::info!(%cluster_id, id = shared.options.id, "raft started");
-        on_event(Event::Formed { cluster_id });
+        on_event(Event::Formed { cluster_id, is_new: core.status().last_index == 0 });
         on_event(Event::Level(shared.level()));
         let start = Instant::now();
         let ticker = Ticker::new(start, Duration::from_millis(shared.options.tick_ms));
