@@ -184,11 +184,12 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     }
     tokio::spawn(crate::low_disk::watch(config.work_dir.clone(), handle.clone()));
     let _firewall = firewall::watch(&options, handle.clone());
+    // This installs the handlers at once, because whoever sees that the agent is ready may send a signal.
+    tokio::spawn(watch_signals(handle.clone(), flags, level));
     let socket = state_socket(&config);
     tokio::spawn(serve::serve(listener, handle.clone(), keys.clone(), socket.clone()));
     tokio::spawn(serve::serve_state(socket, handle.clone(), keys));
-    tokio::spawn(report_life(handle.clone()));
-    tokio::spawn(watch_signals(handle, flags, level));
+    tokio::spawn(report_life(handle));
     driver
         .run()
         .await
@@ -475,24 +476,26 @@ pub(crate) fn executor(config: &Config) -> Result<PathBuf> {
 }
 
 /// SIGTERM and SIGINT end the agent; SIGHUP takes the log filter from the configuration file anew.
-async fn watch_signals(handle: Handle, flags: Flags, level: Level) {
+fn watch_signals(handle: Handle, flags: Flags, level: Level) -> impl Future<Output = ()> {
     let listen = |kind| signal(kind).expect("handlers for the standard signals can be set");
     let mut terminate = listen(SignalKind::terminate());
     let mut interrupt = listen(SignalKind::interrupt());
     let mut hangup = listen(SignalKind::hangup());
-    loop {
-        tokio::select! {
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
-            _ = hangup.recv() => {
-                service::reloading();
-                reload(&flags, &level);
-                service::ready();
+    async move {
+        loop {
+            tokio::select! {
+                _ = terminate.recv() => break,
+                _ = interrupt.recv() => break,
+                _ = hangup.recv() => {
+                    service::reloading();
+                    reload(&flags, &level);
+                    service::ready();
+                }
             }
         }
+        service::stopping();
+        if is_shutting_down().await { handle.shut_down().await } else { handle.stop_announced().await }
     }
-    service::stopping();
-    if is_shutting_down().await { handle.shut_down().await } else { handle.stop_announced().await }
 }
 
 /// Whether systemd is stopping the machine, and the tasks with it.
