@@ -210,7 +210,8 @@ async fn ended(cluster: &Cluster, framework: FrameworkId, task: &TaskId) -> Opti
             return Some(state.name());
         }
         // A task that keeps running is not the reason.
-        let patience = if state == TaskState::Killing { END_PATIENCE } else { RUNNING_PATIENCE };
+        let patience =
+            if state == TaskState::Killing || row.kill_ordered { END_PATIENCE } else { RUNNING_PATIENCE };
         if began.elapsed() > patience {
             return None;
         }
