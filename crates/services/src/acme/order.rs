@@ -109,9 +109,13 @@ impl Attempt {
             Challenge::new(challenge.key_authorization().as_str()).context("the challenge is malformed")?;
         let token = own.token().to_owned();
         self.term.report(Outcome::Challenge(self.host.clone(), Some(own)));
-        let confirmed = self.views.wait_for(|view| view.edge.challenge_obstacle(&token).is_none());
-        if timeout(CONFIRM_TIMEOUT, confirmed).await.is_err() {
-            bail!(self.views.borrow().edge.challenge_obstacle(&token).unwrap_or_default());
+        // The name may lead to a proxy that is starting. One that does not start in time must not block the order.
+        let confirmed = self.views.wait_for(|view| {
+            view.edge.challenge_obstacle(&token).is_none() && !view.edge.has_starting_proxy()
+        });
+        let is_late = timeout(CONFIRM_TIMEOUT, confirmed).await.is_err();
+        if is_late && let Some(obstacle) = self.views.borrow().edge.challenge_obstacle(&token) {
+            bail!(obstacle);
         }
         Ok(challenge.set_ready().await?)
     }

@@ -123,6 +123,11 @@ impl Edge {
 }
 
 impl EdgeStatus {
+    /// Whether a proxy does not serve yet, although nothing is wrong with it.
+    pub(crate) fn has_starting_proxy(&self) -> bool {
+        self.sites.iter().any(|site| !site.serving && site.problem.is_none())
+    }
+
     /// The secrets that routes name for their certificates.
     pub(super) fn secrets(&self) -> impl Iterator<Item = &String> {
         self.routes.routes.iter().flat_map(|route| route.certificates.values())

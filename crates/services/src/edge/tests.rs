@@ -126,6 +126,19 @@ fn the_first_table_of_a_new_daemon_is_complete() {
 }
 
 #[test]
+fn a_proxy_is_starting_until_it_serves_or_has_a_problem() {
+    let is_starting = |bench: &Bench| bench.edge.status(&bench.actual, bench.now).has_starting_proxy();
+    let mut bench = Bench::new(State::Running);
+    bench.turn(DRAIN_MS);
+    assert!(is_starting(&bench));
+    bench.confirm(false);
+    assert!(!is_starting(&bench));
+    let failed = Report { problem: Some("no HAProxy".into()), ..Report::default() };
+    bench.edge.on_message(AGENT, &failed.message());
+    assert!(!is_starting(&bench));
+}
+
+#[test]
 fn a_new_daemon_waits_for_an_instance_that_has_just_started() {
     let mut bench = Bench::new(State::Running);
     assert_eq!(bench.turn(300), (Route::Joining, true));
