@@ -21,6 +21,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(500);
 /// The leader's pause is at least this multiple of the time that an update took, which bounds its share of a CPU.
 const PAUSE_FACTOR: u32 = 10;
+/// That time includes any stall of the process, which must not delay the next update tenfold.
+const SCALED_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The pause after a change is at least this long for each agent, because each gets a message.
 const PAUSE_PER_AGENT: Duration = Duration::from_micros(100);
 /// The sending time that a message is charged: about twice its CPU time, and its bytes at 1 Gbit/s. A change for all agents at
@@ -29,6 +31,11 @@ const TIME_PER_MESSAGE: Duration = Duration::from_micros(40);
 const TIME_PER_BYTE: Duration = Duration::from_nanos(8);
 /// How much sending time is saved up while there is nothing to send.
 const BURST: Duration = Duration::from_millis(50);
+
+/// The pause after an update that `took` so long, and was sent to so many agents.
+fn leader_pause(took: Duration, agents: u32) -> Duration {
+    (took * PAUSE_FACTOR).clamp(PAUSE_MIN, SCALED_PAUSE_MAX).max(PAUSE_PER_AGENT * agents)
+}
 
 /// Spreads the messages of all sessions over time.
 #[derive(Default)]
@@ -89,7 +96,7 @@ impl Publisher {
                 let version = (epoch, self.table().version);
                 let changed = published.send_if_modified(|last| std::mem::replace(last, version) != version);
                 let told = if changed { published.receiver_count() as u32 } else { 0 };
-                PAUSE_MIN.max(took * PAUSE_FACTOR).max(PAUSE_PER_AGENT * told)
+                leader_pause(took, told)
             });
             let has_new_role = timeout(pause, leader.wait_for(|it| it.is_self != led)).await.is_ok();
             if !has_new_role && !needs_tick {
@@ -172,6 +179,15 @@ impl Subscription {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stall_during_an_update_does_not_multiply() {
+        let pause_ms = |took_ms, agents| leader_pause(Duration::from_millis(took_ms), agents).as_millis();
+        assert_eq!(
+            [pause_ms(0, 3), pause_ms(100, 3), pause_ms(5_000, 3), pause_ms(0, 50_000)],
+            [50, 1_000, 3_000, 5_000]
+        );
+    }
 
     #[test]
     fn small_changes_are_sent_at_once_and_large_ones_are_spread() {
