@@ -245,7 +245,7 @@ class Secured(unittest.TestCase):
 
     def test_wrong_settings_name_their_cause(self) -> None:
         def connect(masters: str = self.masters, **options: Any) -> None:
-            blocking.Scheduler.connect(masters, "wrong", proffer.Options(connect_timeout=1, **options)).teardown()
+            blocking.Scheduler.connect(masters, "wrong", proffer.Options(**options)).teardown()
 
         token = os.environ["PROFFER_TOKEN"]
         connect(f"https://{self.masters.replace(',', '/, ')}", token=f' "{token.upper()}"\n', roles="web")
