@@ -7,9 +7,11 @@ mod rows;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::time::Instant;
 
 use proffer_client::rows::TaskFilter;
 use proffer_tests::cluster::{Cluster, Options, until_true};
+use proffer_types::limits::TICK_MS;
 use proffer_wire::agent::v1 as agent;
 use proffer_wire::agent::v1::agent_service_client::AgentServiceClient;
 use proffer_wire::common::v1 as common;
@@ -19,36 +21,52 @@ use tonic::{Code, Status};
 
 use bench::{Bench, LIMIT, Raw, accept, amount, named, reason, subscribe_request, told};
 use operators::{COMMITTED, MASTERS, SERVICE};
-use rows::{CALLS, EXECUTORS, GROUPS, IDS, LARGE, OFFERS, RESOURCES};
+use rows::{CALLS, COMMITTED_CALLS, EXECUTORS, GROUPS, IDS, LARGE, OFFERS, RESOURCES, Row};
+
+/// How often a request is sent before the log entries beside it count as its own.
+const ATTEMPTS: usize = 4;
+
+/// Sends a row's request, and adds what is `wrong`. Returns the new log entries if the call was refused as a whole.
+async fn check(bench: &mut Bench, (name, ask, (code, reason, says)): &Row, wrong: &mut Vec<String>) -> u64 {
+    bench.ready().await;
+    let began = Instant::now();
+    let (index, before) = bench.state().await;
+    let result = bench.play(ask(bench)).await;
+    let (got, got_reason, message) = match &result {
+        Ok(refusals) => (Code::Ok, refusals.join(","), String::new()),
+        Err(status) => (status.code(), self::reason(status), told(status)),
+    };
+    if got != *code || (!reason.is_empty() && got_reason != *reason) || !message.contains(says) {
+        wrong.push(format!(
+            "{name}: {code:?} {reason} `{says}` was expected: {got:?} {got_reason} `{message}`"
+        ));
+    }
+    bench.is_serving(name).await;
+    let (later, after) = bench.state().await;
+    if after != before {
+        wrong.push(format!("{name}: changed the state\n{before}\nto\n{after}"));
+    }
+    // Rounded, so that of two attempts in a row, one has no more ticks of the clock than this.
+    let ticks = (began.elapsed().as_millis() as u64 + TICK_MS / 2) / TICK_MS;
+    if *code == Code::Ok { 0 } else { (later - index).saturating_sub(ticks) }
+}
 
 #[tokio::test]
 async fn every_bad_request_is_refused_and_changes_nothing() {
     let mut bench = Bench::start().await;
     let mut wrong = Vec::new();
     let at_once = [IDS, RESOURCES, OFFERS, GROUPS, EXECUTORS, CALLS, LARGE, MASTERS, SERVICE].concat();
-    let rows = at_once.iter().map(|row| (row, 0)).chain(COMMITTED.iter().map(|row| (row, 1)));
-    for ((name, ask, (code, reason, says)), entries) in rows {
+    let rows =
+        at_once.iter().map(|row| (row, 0)).chain(COMMITTED_CALLS.iter().chain(COMMITTED).map(|row| (row, 1)));
+    for (row @ (name, ..), entries) in rows {
         println!("{name}");
-        bench.ready().await;
-        let (index, before) = bench.state().await;
-        let result = bench.play(ask(&bench)).await;
-        let (got, got_reason, message) = match &result {
-            Ok(refusals) => (Code::Ok, refusals.join(","), String::new()),
-            Err(status) => (status.code(), self::reason(status), told(status)),
-        };
-        if got != *code || (!reason.is_empty() && got_reason != *reason) || !message.contains(says) {
-            wrong.push(format!(
-                "{name}: {code:?} {reason} `{says}` was expected: {got:?} {got_reason} `{message}`"
-            ));
+        // The leader also logs entries by itself, but only the request's own recur every time.
+        let mut surplus = Vec::new();
+        while surplus.len() < ATTEMPTS && surplus.last() != Some(&0) {
+            surplus.push(check(&mut bench, row, &mut wrong).await.saturating_sub(entries));
         }
-        bench.is_serving(name).await;
-        let (later, after) = bench.state().await;
-        if after != before {
-            wrong.push(format!("{name}: changed the state\n{before}\nto\n{after}"));
-        }
-        // Other calls that are refused as a whole are not even proposed. The clock may have moved the log besides.
-        if *code != Code::Ok && later > index + 1 + entries {
-            wrong.push(format!("{name}: the log went from {index} to {later}"));
+        if !surplus.contains(&0) {
+            wrong.push(format!("{name}: was proposed, with {surplus:?} log entries too many"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

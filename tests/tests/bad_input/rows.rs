@@ -357,19 +357,6 @@ pub(crate) const GROUPS: &[Row] = &[
 
 pub(crate) const EXECUTORS: &[Row] = &[
     (
-        "an executor and the same otherwise described",
-        |b| {
-            let launches = vec![launch(run_by(100), &["one"]), launch(run_by(200), &["two"])];
-            let ask = accept(&b.own, vec![(vec![b.offer(0)], launches)]);
-            Ask::Accept(pb::AcceptRequest { atomic: true, ..ask })
-        },
-        (
-            Code::FailedPrecondition,
-            "ATOMIC",
-            "task 1 (counted from 0 over all operations) was refused: the framework already has an executor with this name and a different spec",
-        ),
-    ),
-    (
         "a task that fits, of an executor that does not",
         |b| b.accept(launch(run_by(1_950), &["new"])),
         (Code::Ok, "NOT_OFFERED", ""),
@@ -447,11 +434,6 @@ pub(crate) const CALLS: &[Row] = &[
                 roles: Vec::new(),
             })
         },
-        (Code::NotFound, "UNKNOWN_FRAMEWORK", ""),
-    ),
-    (
-        "an unknown framework that subscribes",
-        |_| Ask::Subscribe(pb::SubscribeRequest { framework_id: Some(1 << 40), ..subscribe_request("x", 9) }),
         (Code::NotFound, "UNKNOWN_FRAMEWORK", ""),
     ),
     (
@@ -608,6 +590,28 @@ pub(crate) const CALLS: &[Row] = &[
             })
         },
         (INVALID, FIELD, "call"),
+    ),
+];
+
+/// Refused by the state machine, so that each has an entry in the log.
+pub(crate) const COMMITTED_CALLS: &[Row] = &[
+    (
+        "an executor and the same otherwise described",
+        |b| {
+            let launches = vec![launch(run_by(100), &["one"]), launch(run_by(200), &["two"])];
+            let ask = accept(&b.own, vec![(vec![b.offer(0)], launches)]);
+            Ask::Accept(pb::AcceptRequest { atomic: true, ..ask })
+        },
+        (
+            Code::FailedPrecondition,
+            "ATOMIC",
+            "task 1 (counted from 0 over all operations) was refused: the framework already has an executor with this name and a different spec",
+        ),
+    ),
+    (
+        "an unknown framework that subscribes",
+        |_| Ask::Subscribe(pb::SubscribeRequest { framework_id: Some(1 << 40), ..subscribe_request("x", 9) }),
+        (Code::NotFound, "UNKNOWN_FRAMEWORK", ""),
     ),
 ];
 
