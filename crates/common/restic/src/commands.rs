@@ -129,9 +129,7 @@ impl Repository {
     pub fn snapshots(&self, host: Option<&str>) -> Result<(Vec<Snapshot>, Option<String>), Error> {
         let host = host.map(|host| format!("--host={host}"));
         let args = Vec::from_iter(["snapshots", "--no-lock"].into_iter().chain(host.as_deref()));
-        let (all, warning) = self.run(Call { args: &args, ..Call::default() }, json)?;
-        // Other lines come from ssh, or concern the cache.
-        Ok((all, warning.filter(|it| it.contains("snapshot"))))
+        self.run(Call { args: &args, ..Call::default() }, json)
     }
 
     /// Stores a snapshot. Its tag `proffer` lets retention delete it.
@@ -193,7 +191,7 @@ impl Repository {
             // The statistics come last.
             Ok(last.is_some_and(|it| it.path.is_empty()))
         })?;
-        match warning.filter(|it| it.starts_with("error")) {
+        match warning {
             None if is_whole => Ok(()),
             why => Err(Error::Failed(format!("cannot compare two snapshots: {}", why.unwrap_or_default()))),
         }

@@ -94,6 +94,8 @@ pub struct Repository {
 struct Diagnostics {
     first: Option<String>,
     fatal: Option<String>,
+    /// The first line that says that the result is incomplete.
+    omission: Option<String>,
     /// When the present series of retries began, when its last one was, and its cause.
     retries: Option<(Instant, Instant, String)>,
 }
@@ -125,8 +127,19 @@ fn not_started(error: io::Error) -> Error {
     })
 }
 
+/// Whether a line of a command that has succeeded says that it has left something out. Other lines come from ssh, or
+/// concern the cache. A backup that cannot read a file has an exit code of its own.
+fn is_omission(command: &str, text: &str) -> bool {
+    match command {
+        "backup" => text.ends_with(", skipping"),
+        "snapshots" => text.contains("snapshot"),
+        "diff" => text.starts_with("error"),
+        _ => false,
+    }
+}
+
 impl Diagnostics {
-    fn add(&mut self, line: &str) {
+    fn add(&mut self, command: &str, line: &str) {
         let json: Value = serde_json::from_str(line).unwrap_or_default();
         let text = json["message"].as_str().or_else(|| json["error"]["message"].as_str()).unwrap_or(line);
         let text = text.lines().next().unwrap_or_default().replace("Fatal: ", "");
@@ -139,7 +152,12 @@ impl Diagnostics {
             self.retries = None;
         } else if json["message_type"] == "exit_error" || line.starts_with("Fatal: ") {
             self.fatal.get_or_insert(text);
+        } else if text.starts_with("Load(<lock/") {
+            // Another process has removed its lock after it was listed. restic lists the locks again.
         } else if !text.is_empty() {
+            if is_omission(command, &text) {
+                self.omission.get_or_insert_with(|| text.clone());
+            }
             self.first.get_or_insert(text);
         }
     }
@@ -223,12 +241,13 @@ impl Repository {
         _ = setpriority_process(Some(Pid::from_child(&child)), 10);
         _ = std::fs::write(format!("/proc/{}/oom_score_adj", child.id()), "500");
         let (stdout, stderr) = child.stdout.take().zip(child.stderr.take()).expect("both are pipes");
+        let command = call.args.first().copied().unwrap_or_default();
         let diagnostics = Mutex::new(Diagnostics::default());
         let lock = || diagnostics.lock().unwrap_or_else(PoisonError::into_inner);
         let (status, output) = thread::scope(|scope| {
             scope.spawn(|| {
                 let lines = BufReader::new(stderr).split(b'\n').map_while(Result::ok);
-                lines.for_each(|line| lock().add(&String::from_utf8_lossy(&line)));
+                lines.for_each(|line| lock().add(command, &String::from_utf8_lossy(&line)));
             });
             let output = scope.spawn(|| read(stdout));
             let status = wait(&mut child, || match &lock().retries {
@@ -248,8 +267,8 @@ impl Repository {
         let status = status?;
         let cause = diagnostics.cause(status);
         match status.code() {
-            Some(0) => Ok((output?, diagnostics.first.clone())),
-            Some(3) if call.args.first() == Some(&"backup") => Ok((output?, Some(cause))),
+            Some(0) => Ok((output?, diagnostics.omission.clone())),
+            Some(3) if command == "backup" => Ok((output?, Some(cause))),
             Some(10) => Err(self.missing()),
             Some(11) => Err(Error::Locked(self.shown())),
             Some(12) => Err(Error::WrongKey(self.shown())),
@@ -286,4 +305,30 @@ fn wait(child: &mut Child, objection: impl Fn() -> Option<Error>) -> Result<Exit
 
 pub(crate) fn discard(mut output: impl Read) -> Result<(), Error> {
     Ok(io::copy(&mut output, &mut io::sink()).map(drop)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn harmless_lines_neither_are_nor_hide_an_omission() {
+        for (command, omission) in [
+            ("backup", "data does not exist, skipping"),
+            ("snapshots", "Ignoring \"4f2a\": failed to load snapshot 4f2a: invalid data returned"),
+            ("diff", "error: id 4f2a not found in repository"),
+        ] {
+            let mut diagnostics = Diagnostics::default();
+            diagnostics
+                .add(command, "Load(<lock/fe01fa41ad>, 0, 0) failed: The specified key does not exist.");
+            assert_eq!(diagnostics.first, None);
+            diagnostics.add(
+                command,
+                "subprocess ssh: Warning: Permanently added 'store' to the list of known hosts.",
+            );
+            assert_eq!(diagnostics.omission, None);
+            diagnostics.add(command, omission);
+            assert_eq!(diagnostics.omission.as_deref(), Some(omission));
+        }
+    }
 }
