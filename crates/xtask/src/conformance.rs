@@ -9,9 +9,10 @@ use crate::install::{self, Needed};
 use crate::process::{self, Limit};
 use crate::{dev, workspace};
 
-const TOOLS: [Needed; 9] = [
-    ("python3", "python3", "to run the test"),
-    ("/usr/lib/python3/dist-packages/yaml/__init__.py", "python3-yaml", "to list the keys of its cases"),
+/// From PyPI, because only a distribution's own Python finds its package.
+const PYYAML: &str = "pyyaml==6.0.5";
+const TOOLS: [Needed; 8] = [
+    ("python3", "python3 python3-venv", "to run the test"),
     ("busybox", "busybox-static", "as the content of its images"),
     ("mmdebstrap", "mmdebstrap", "to build an image with sudo"),
     ("ip", "iproute2", "to create network namespaces"),
@@ -38,7 +39,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
         Some(dir) => dir.join("proffer"),
         None => dev::build()?.cli,
     };
-    let mut command = Command::new("python3");
+    let mut command = Command::new(install::pip("PyYAML", &[PYYAML])?.join("python3"));
     command.arg("-uB").arg(workspace::root().join("tests/compose/conformance/run.py"));
     command.arg("--proffer").arg(cli).args(&args.flags).env("PATH", install::path());
     Ok(process::show(command, Limit::NONE)?.ok())

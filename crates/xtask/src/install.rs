@@ -69,13 +69,13 @@ pub(crate) fn need(needed: &[Needed]) -> Result<()> {
     Ok(())
 }
 
-/// Installs `requirements` into a virtual environment under the target directory, and returns the directory of `program`.
-pub(crate) fn pip(program: &str, requirements: &[&str]) -> Result<PathBuf> {
+/// Installs `requirements` into a virtual environment under the target directory, and returns the directory of its programs.
+pub(crate) fn pip(name: &str, requirements: &[&str]) -> Result<PathBuf> {
     // A change of version gets an environment of its own.
     let dir = workspace::scratch(&format!("pip/{}", requirements.join("+").replace("==", "-")))?;
-    let bin = dir.join("bin");
-    if !bin.join(program).exists() {
-        ensure!(allowed(), "{program} is missing, and --no-install prevents its installation from PyPI");
+    let (bin, stamp) = (dir.join("bin"), dir.join("installed"));
+    if !stamp.exists() {
+        ensure!(allowed(), "{name} is missing, and --no-install prevents its installation from PyPI");
         let (mut create, mut install) = (Command::new("python3"), Command::new(bin.join("pip")));
         create.args(["-m", "venv"]).arg(&dir);
         install.args(["install", "--quiet"]).args(requirements);
@@ -83,6 +83,7 @@ pub(crate) fn pip(program: &str, requirements: &[&str]) -> Result<PathBuf> {
             let (ended, text) = process::text(command, LIMIT, Read::Both)?;
             ensure!(ended.ok(), "cannot install {}: {text}", requirements.join(" "));
         }
+        std::fs::write(stamp, "")?;
     }
     Ok(bin)
 }
