@@ -12,7 +12,9 @@ capabilities() { for set in CapEff CapPrm CapBnd CapInh CapAmb NoNewPrivs Seccom
 variable() { say "variable.$1" printenv "$1"; }
 variables() { env | cut -d= -f1 | sed 's/^MARATHON_.*/MARATHON/; s/^MESOS_.*/MESOS/; s/^PROFFER_.*/PROFFER/' | sort -u | sed 's/.*/@has.&=yes/'; }
 limit() { say "limit.$1" sh -c "ulimit -S -$1; ulimit -H -$1"; }
-process() { say cwd pwd; say umask umask; can is-pid-1 test $$ = 1; say ignored-signals status SigIgn; }
+# Without 32 and 33, which glibc's posix_spawn leaves ignored: Docker inherits that from whatever has started the test.
+ignored() { printf '%016x\n' $((0x$(status SigIgn) & ~0x180000000)); }
+process() { say cwd pwd; say umask umask; can is-pid-1 test $$ = 1; say ignored-signals ignored; }
 arguments() { say arguments echo "$ARGUMENTS"; }
 host() { say hostname hostname; say domain cat /proc/sys/kernel/domainname; say hostname-file cat /etc/hostname; }
 own_name() { can HOSTNAME test "$HOSTNAME" = "$(hostname)"; can resolves-itself hostname -i; can etc-hostname grep -qx "$(hostname)" /etc/hostname; }
