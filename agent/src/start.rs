@@ -184,7 +184,7 @@ pub async fn run(flags: Flags, mut config: Config) -> Result<()> {
     }
     tokio::spawn(crate::low_disk::watch(config.work_dir.clone(), handle.clone()));
     let _firewall = firewall::watch(&options, handle.clone());
-    // This installs the handlers at once, because whoever sees that the agent is ready may send a signal.
+    // The handlers are installed before readiness is reported, because systemd may then send a signal at once.
     tokio::spawn(watch_signals(handle.clone(), flags, level));
     let socket = state_socket(&config);
     tokio::spawn(serve::serve(listener, handle.clone(), keys.clone(), socket.clone()));

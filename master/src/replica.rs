@@ -512,7 +512,7 @@ mod tests {
         assert_eq!(affects(AccessOrder::RevokeNode { key }), Some(true));
     }
 
-    /// A master with an earlier log must not: its cluster may have to return to the first release.
+    /// A master that has started with a log must not raise it: its cluster may have to return to the first release.
     #[test]
     fn a_founder_raises_the_version_if_the_first_leader_has_not() {
         let (cluster, masters) = (ClusterId([7; 16]), vec![(MasterId(1), "a:1".to_owned())]);

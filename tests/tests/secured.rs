@@ -380,7 +380,7 @@ async fn init_makes_the_keys_on_its_own_master_even_if_that_is_a_slow_follower()
     let own = cluster.follower().await;
     cluster.masters[own].signal(Signal::SIGSTOP);
     let resume = async {
-        // Longer than `init` waits for the first response.
+        // The length of the injected stall, which must exceed the timeout of `init`'s first call.
         tokio::time::sleep(Duration::from_secs(6)).await;
         cluster.masters[own].signal(Signal::SIGCONT);
     };

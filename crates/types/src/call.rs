@@ -156,7 +156,7 @@ pub enum Call {
     SetSetting { call: AdminId, order: crate::settings::SettingOrder },
     /// An agent is about to exit, and its tasks keep running.
     AgentStopping { connection: ConnectionId },
-    /// An agent no longer reaches the machines of these agents, and does reach those that it has named before.
+    /// An agent no longer reaches the machines of these agents. The list replaces its previous one.
     AgentLostPeers { connection: ConnectionId, peers: Vec<AgentId> },
     /// An agent lists all volumes that it holds.
     AgentVolumes { connection: ConnectionId, volumes: Vec<VolumeReport> },

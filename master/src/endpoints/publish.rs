@@ -19,9 +19,9 @@ use crate::driver::{Handle, Progress};
 /// The shortest pause between two updates of the table, on a leader and on a follower.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const FOLLOWER_PAUSE: Duration = Duration::from_millis(500);
-/// The leader's pause is at least this multiple of the time that an update took, which bounds its share of a CPU.
+/// The leader's pause is this multiple of the time that an update took, which bounds its share of a CPU.
 const PAUSE_FACTOR: u32 = 10;
-/// That time includes any stall of the process, which must not delay the next update tenfold.
+/// The cap on that multiple, because the measured time includes any stall of the process.
 const SCALED_PAUSE_MAX: Duration = Duration::from_secs(3);
 /// The pause after a change is at least this long for each agent, because each gets a message.
 const PAUSE_PER_AGENT: Duration = Duration::from_micros(100);

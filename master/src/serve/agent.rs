@@ -255,7 +255,7 @@ struct Listener {
     /// Who it said it is, once it has an id.
     agent: Option<AgentId>,
     greeted: bool,
-    /// Whether its last pong named any. The broker must then learn of an empty list too.
+    /// Whether its last pong named lost peers. The broker must then learn of an empty list too.
     has_lost_peers: bool,
     /// Until the first message has come.
     greet: Option<oneshot::Sender<Greeting>>,

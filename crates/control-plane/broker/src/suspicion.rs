@@ -20,7 +20,7 @@ const SUSPECT_MS: u64 = 10_000;
 const SUSPECT_MS_PER_AGENT: u64 = 5;
 /// Time for services to ask for replacements, before the role's other waiting work can take the room under its limit.
 const DISCOUNT_DELAY_MS: u64 = 2_000;
-/// A path is broken after this many times the silence of a suspect. By then its node has pinged all peers again.
+/// A path counts as broken after this multiple of `suspect_ms`. By then its node has pinged every peer again.
 const BROKEN_PATH_PERIODS: u64 = 4;
 /// Per agent. A partition of the tunnels would otherwise take quadratic memory.
 const BROKEN_PATHS_MAX: usize = 8;
