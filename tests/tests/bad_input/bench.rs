@@ -44,6 +44,10 @@ pub(crate) fn subscribe_request(name: &str, origin: u8) -> pb::SubscribeRequest 
     }
 }
 
+fn suppressed_request(name: &str, origin: u8) -> pb::SubscribeRequest {
+    pb::SubscribeRequest { suppressed_roles: vec!["*".into()], ..subscribe_request(name, origin) }
+}
+
 impl Raw {
     pub(crate) async fn subscribe(channel: &Channel, request: pb::SubscribeRequest) -> Self {
         let mut client = SchedulerServiceClient::new(channel.clone());
@@ -60,6 +64,18 @@ impl Raw {
         });
         let mut raw = Self { client, framework: 0, session: 0, seq: 0, events, offers: BTreeMap::new() };
         raw.until("the subscription is told", |raw| raw.session > 0).await;
+        raw
+    }
+
+    /// Subscribes a framework that holds one offer of this agent, and never wants another.
+    async fn with_offer_of(channel: &Channel, agent_id: u64) -> Self {
+        let mut raw = Self::subscribe(channel, suppressed_request("other", 2)).await;
+        let shape = common::Shape { resources: spec().resources, count: 1, agent_id, ..Default::default() };
+        let demand = Some(common::Demand { shapes: vec![shape], gang: false });
+        let demand = pb::SetDemandRequest { call: raw.call(), role: "*".into(), demand, queue: Vec::new() };
+        raw.client.set_demand(demand).await.expect("the demand is set");
+        raw.client.revive(pb::ReviveRequest { call: raw.call(), roles: Vec::new() }).await.expect("revived");
+        raw.until("an offer", |raw| !raw.offers.is_empty()).await;
         raw
     }
 
@@ -164,23 +180,17 @@ impl Bench {
         })
         .await;
 
-        // The other one gets one offer, and wants no more.
-        let mut other = Raw::subscribe(&channel, subscribe_request("other", 2)).await;
-        let last = own.offers.values().next_back().and_then(|offer| offer.id).expect("an offer");
-        let decline = pb::DeclineRequest { call: own.call(), offer_ids: vec![last], filter_ms: Some(DAY_MS) };
+        // An offer that another framework wants is recalled after a second, so the two never want the same agent.
+        let (_, last) = own.offers.pop_last().expect("an offer");
+        let offer_ids = Vec::from_iter(last.id);
+        let decline = pb::DeclineRequest { call: own.call(), offer_ids, filter_ms: Some(DAY_MS) };
         own.client.decline(decline).await.expect("declined");
-        own.offers.remove(&last.n);
-        other.until("an offer", |raw| raw.offers.len() == 1).await;
-        let suppress = pb::SuppressRequest { call: other.call(), roles: Vec::new() };
-        other.client.suppress(suppress).await.expect("suppressed");
+        let other = Raw::with_offer_of(&channel, last.agent_id).await;
 
-        let silent = |origin| pb::SubscribeRequest {
-            suppressed_roles: vec!["*".into()],
-            ..subscribe_request("twice", origin)
-        };
-        let first = Raw::subscribe(&channel, silent(3)).await;
+        let first = Raw::subscribe(&channel, suppressed_request("twice", 3)).await;
         let fenced = (first.framework, first.session);
-        let again = pb::SubscribeRequest { framework_id: Some(first.framework), ..silent(4) };
+        let again =
+            pb::SubscribeRequest { framework_id: Some(first.framework), ..suppressed_request("twice", 4) };
         // Both streams may go: the framework stays for its failover timeout, which is told as remaining, so it is
         // ended, and the sessions with it.
         let second = Raw::subscribe(&channel, again).await;
