@@ -400,6 +400,11 @@ async fn what_is_of_another_role_does_not_exist() {
         let users = ["", "nobody", "root", ""];
         let tasks: Vec<(&str, &str)> = tasks.iter().map(String::as_str).zip(users).collect();
         assert_eq!(framework.launch(&tasks).await, ["", "", "DENIED", ""]);
+        if teams.is_empty() {
+            // Otherwise the next framework's offer could be recalled for this one.
+            let request = pb::SuppressRequest { call: Some(framework.header), roles: Vec::new() };
+            framework.client.suppress(request).await.expect("suppressed");
+        }
         teams.push((FrameworkId(framework.header.framework_id), framework));
     }
     // Their files are listed below, and a task has no sandbox when its launch is committed.

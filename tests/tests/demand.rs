@@ -3,7 +3,7 @@
 use std::process::Stdio;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use proffer_client::{Demand, Event, Launch, Operation, Part, Scheduler, Shape};
+use proffer_client::{CallError, Demand, Event, Launch, Operation, Part, Scheduler, Shape};
 use proffer_tests::cluster::{Cluster, Options, info, named, spec, until};
 use proffer_types::{Resources, Role, TaskState};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -28,18 +28,33 @@ async fn gang(masters: &[String], name: &str, subscribed: &AtomicUsize) {
     subscribed.fetch_add(1, Ordering::SeqCst);
     until("the other gang", LIMIT, async || (subscribed.load(Ordering::SeqCst) == 2).then_some(())).await;
     handle.revive(Vec::new()).await.expect("revived");
-    let mut finished = 0;
+    let (mut finished, mut held, mut was_rescinded) = (0, Vec::new(), false);
     while finished < 2 {
         match events.next().await.expect("an event") {
             Event::Offers(offers) => {
-                assert_eq!(offers.len(), 2, "the whole gang in one event: {offers:?}");
+                assert!(was_rescinded || offers.len() == 2, "the whole gang in one event: {offers:?}");
+                held.extend(offers);
+                if held.len() < 2 {
+                    continue;
+                }
                 let part = |offer: &proffer_client::Offer| {
                     let tasks = vec![named(&format!("on-{}", offer.agent.0))];
                     let launch = Launch { spec: spec(MEMBER, &["/bin/true"]), tasks };
                     Part { offers: vec![offer.id], operations: vec![Operation::Launch(launch)] }
                 };
-                let accepted = handle.accept(offers.iter().map(part).collect(), true, None).await;
-                assert_eq!(accepted.expect("accepted").refusals().next(), None);
+                match handle.accept(held.iter().map(part).collect(), true, None).await {
+                    Ok(accepted) => {
+                        assert_eq!(accepted.refusals().next(), None);
+                        held.clear();
+                    }
+                    // On a busy machine, an offer is recalled for the other gang. Its rescind follows.
+                    Err(CallError::Refused(refused)) if refused.reason == "INVALID_OFFER" => {}
+                    Err(error) => panic!("{error}"),
+                }
+            }
+            Event::Rescinded(ids) => {
+                was_rescinded = true;
+                held.retain(|offer| !ids.contains(&offer.id));
             }
             Event::Update(view) => finished += usize::from(view.status.state == TaskState::Finished),
             _ => {}

@@ -28,9 +28,16 @@ async fn first_cause(cluster: &Cluster, framework: &str, kind: &str) -> Value {
     .await
 }
 
+/// Declines the next offer with a long filter. Otherwise the offers of others are recalled for it after a second.
+async fn decline_next(framework: &mut Framework) {
+    framework.until("an offer", LIMIT, |it| it.offers.first().map(drop)).await;
+    framework.decline_all(Duration::from_secs(600)).await;
+}
+
 #[tokio::test]
 async fn whatever_keeps_a_framework_from_offers_is_named_first() {
-    let cluster = Cluster::start(Options { resources: ALL, ..Options::default() }).await;
+    let options = Options { resources: ALL, offer_timeout_ms: 600_000, ..Options::default() };
+    let cluster = Cluster::start(options).await;
     let masters = cluster.addresses();
 
     let wants = |resources: &str| FrameworkInfo {
@@ -44,9 +51,7 @@ async fn whatever_keeps_a_framework_from_offers_is_named_first() {
     greedy.handle.teardown().await.expect("torn down");
 
     let mut picky = Framework::connect(&masters, info("picky")).await;
-    let offer =
-        picky.until("an offer", LIMIT, |framework| framework.offers.first().map(|offer| offer.id)).await;
-    picky.handle.decline(vec![offer], Some(Duration::from_secs(600))).await.expect("declined");
+    decline_next(&mut picky).await;
     let why = first_cause(&cluster, &id(&picky), "declined").await;
     assert!(why["causes"][0]["text"].as_str().expect("a text").contains("4 CPUs"), "{why}");
 
@@ -54,20 +59,23 @@ async fn whatever_keeps_a_framework_from_offers_is_named_first() {
     let why = first_cause(&cluster, &id(&picky), "suppressed").await;
     assert!(why["causes"][0]["since"].is_string(), "{why}");
 
-    // It keeps its offer, and another one wants that.
-    let holder = Framework::connect(&masters, info("holder")).await;
     let mut busy = Framework::connect(&masters, info("busy")).await;
+    decline_next(&mut busy).await;
+    let holder = Framework::connect(&masters, info("holder")).await;
     let why = first_cause(&cluster, &id(&busy), "held_by_others").await;
     assert!(why["causes"][0]["text"].as_str().expect("a text").contains("holder"), "{why}");
+    holder.handle.teardown().await.expect("torn down");
 
-    // With a task it has a larger share than a newcomer, who is offered the rest as soon as it is free.
+    // With a task it has a larger share than a newcomer.
+    busy.handle.revive(Vec::new()).await.expect("revived");
     busy.launch(LIMIT, "one", &shell("exec sleep 3600"), None).await;
     busy.state(LIMIT, "one", TaskState::Running).await;
-    holder.handle.teardown().await.expect("torn down");
+    decline_next(&mut busy).await;
     let newcomer = Framework::connect(&masters, info("newcomer")).await;
     first_cause(&cluster, &id(&busy), "behind_others").await;
     newcomer.handle.teardown().await.expect("torn down");
 
+    busy.handle.revive(Vec::new()).await.expect("revived");
     busy.launch(LIMIT, "rest", &spec("cpus:3.9;mem:4048MiB", &["sleep", "3600"]), None).await;
     busy.state(LIMIT, "rest", TaskState::Running).await;
     let late = Framework::connect(&masters, info("late")).await;

@@ -15,6 +15,7 @@ use super::LIMIT;
 struct OneTaskPerOffer {
     framework: Framework,
     spec: Arc<TaskSpec>,
+    /// Launches that were sent, including those on recalled offers.
     launched: usize,
     /// Offers in which there was no room.
     useless: usize,
@@ -39,12 +40,12 @@ impl OneTaskPerOffer {
             let task_id = TaskId::new(&format!("task-{}", self.launched)).expect("a name");
             let task = TaskLaunch { task_id, name: String::new(), env: Default::default(), array: None };
             let launch = Launch { spec: self.spec.clone(), tasks: vec![task] };
-            // Counted first: this may be given up while the answer is awaited, and the launch stands all the same.
+            // Counted first, so that no task id is reused if this future is cancelled.
             self.launched += 1;
             match self.framework.handle.launch(&offer, launch, no_filter).await {
                 Ok(accepted) => assert!(accepted.tasks().all(Result::is_ok), "{accepted:?}"),
                 // This took more than a second on a busy machine, and the other one waited.
-                Err(CallError::Refused(refused)) if refused.reason == "INVALID_OFFER" => self.launched -= 1,
+                Err(CallError::Refused(refused)) if refused.reason == "INVALID_OFFER" => {}
                 Err(error) => panic!("{error}"),
             }
         }
@@ -76,7 +77,10 @@ async fn two_frameworks_share_an_agent_by_their_dominant_shares() {
             () = b.step(deadline) => {}
         }
     }
-    assert_eq!((a.launched, b.launched), (3, 2));
+    let tasks = cluster.admin().tasks(&Default::default()).await.expect("the tasks");
+    let count =
+        |it: &OneTaskPerOffer| tasks.iter().filter(|task| task.framework == it.framework.id()).count();
+    assert_eq!((count(&a), count(&b)), (3, 2));
     let agent = cluster.agent_rows().await.remove(0);
     assert_eq!(agent.used.cpus_milli(), 9_000);
     assert_eq!(agent.used.memory_bytes(), 14 << 30);
