@@ -47,7 +47,7 @@ with Cluster() as cluster:
         cluster.run("kafka", "topic", "create", topic, "--partitions=2")
     # Workers have to move without this timeout.
     cluster.install("storm", 'settings=["nimbus.task.launch.secs: 3600"]')
-    included = ["org.apache.storm:storm-kafka-client:2.8.3", "org.apache.kafka:kafka-clients:3.9.0", *JACKSON]
+    included = ["org.apache.storm:storm-kafka-client:2.8.3", "org.apache.kafka:kafka-clients:3.9.0", "commons-lang:commons-lang:2.6", *JACKSON]
     jar = build(cluster.dir / "my count.jar", "Count", ["org.apache.storm:storm-client:2.8.3", "org.apache.storm:storm-shaded-deps:2.8.3"], included)
     task = cluster.pod("storm", "nimbus-0")["task"]
     submit = ("storm", "submit", "--conf=topology.workers=2", f"--conf=greeting={GREETING}", jar, "Count", *cluster.addresses("kafka", "broker"))
@@ -78,6 +78,8 @@ with Cluster() as cluster:
     cluster.run("zookeeper", "server", "replace", "0", "--delete-data", "--yes")
     catch_up()
     assert [one["task"] for one in cluster.pods("storm")] == tasks
+    # A worker in a crash loop also counts records, because each start reads the topic again.
+    assert not any("Worker died" in cluster.call("logs", one).stderr for one in tasks)
     pod("restart", "supervisor", "1")
     slots = [(one["address"], port) for one in cluster.pods("storm") for name, port in one["ports"].items() if name.startswith("slot")]
     assert sum(listens(*slot) for slot in slots) == 2, "the restart returned before its worker listened again"
