@@ -4,6 +4,7 @@ import importlib
 import sys
 import time
 from collections import defaultdict
+from collections.abc import Callable
 from pathlib import Path
 
 from cluster import Cluster, until
@@ -48,7 +49,7 @@ def restore(cluster: Cluster, name: str, *, destroy: bool = True) -> None:
     cluster.settle(name)
 
 
-def check_under_writes(name: str, *options: str) -> None:
+def check_under_writes(name: str, *options: str, check_restored: Callable[[Cluster], None] = lambda _: None) -> None:
     """A backup has every write from before its start and none from after its end, and the restored system accepts more."""
     driver = importlib.import_module(f"drivers.{name}").Driver
     options = (*driver.options, *options)
@@ -81,6 +82,7 @@ def check_under_writes(name: str, *options: str) -> None:
             workload.stop()
             began = time.monotonic()
             recover()
+            check_restored(cluster)
             present = retry("the read of all writes", system.timeout, system.read)
             assert earlier <= present, f"writes from before the backup are lost: {sorted(earlier - present)}"
             assert max(present) <= last and present.isdisjoint(discarded), "it has writes from after the backup"

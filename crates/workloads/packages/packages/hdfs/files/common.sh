@@ -31,6 +31,9 @@ field() {
 # value ADDRESS BEAN ATTRIBUTE, of a NameNode.
 value() { field "$3" "$(jmx "$1" NameNode "$2" "$3")"; }
 
+# Prints the HTTP addresses of the NameNodes, as of this pod's start.
+configured_names() { grep -o 'http-address[^/]*/name><value>[^<]*' /etc/hdfs/core-site.xml | cut -d '>' -f 3; }
+
 # find_active HTTP_ADDRESS…: sets $active.
 find_active() {
     for active; do

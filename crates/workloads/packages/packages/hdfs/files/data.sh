@@ -1,9 +1,33 @@
 # data.sh start SIZE: that of its volume, in MiB.
-# data.sh catch-up|leave|hand-over NAMENODES DATANODES: their HTTP and transfer addresses.
+# data.sh leave|hand-over NAMENODES DATANODES: their HTTP and transfer addresses.
+# data.sh catch-up NAMENODES DATANODES COUNT: the count includes the DataNodes that have no address yet.
 . /etc/hdfs/common.sh
 
-# Without quotas, a volume has the capacity of the agent's whole disk. This setting scales that down.
+# A restored volume has blocks that were written after the journals' backup. The NameNode would give their IDs and generation
+# stamps to new blocks, and then accept the old replicas as copies of those.
+drop_unknown_blocks() {
+    local pool blocks files file ids answer
+    echo "waiting for an active NameNode, to find the blocks that are newer than its backup" >&2
+    until find_active $(configured_names) && pool=$(value "$active" NameNodeInfo BlockPoolId) && [ -n "$pool" ]; do sleep 2; done
+    # The blocks of another file system are in another directory, and stay.
+    blocks=/data/data/current/$pool/current
+    [ -d "$blocks" ] || return 0
+    # A cache of the list of replicas.
+    rm -f "$blocks/replicas"
+    find "$blocks" -name 'blk_*[0-9]' | while mapfile -t -n 200 files && [ ${#files[@]} != 0 ]; do
+        ids="${files[*]##*/}"
+        answer=$(LIMIT=120 http GET "$active" "/fsck?ugi=$(id -un)&blockId=${ids// /+}" | grep '^Block \(Id: \|blk_\)') || :
+        [ "$(grep -c . <<< "$answer")" -ge ${#files[@]} ] || fail "the NameNode at $active did not say which restored blocks it knows"
+        for file in "${files[@]}"; do
+            [[ $answer != *"Block ${file##*/} does not exist"* ]] || rm -f "$file" "$file"_*.meta
+        done
+    done
+    sync -f "$blocks"
+}
+
 if [ "$1" = start ]; then
+    [ ! -e /data/.proffer-restored ] || drop_unknown_blocks
+    # Without quotas, a volume has the capacity of the agent's whole disk. This setting scales that down.
     share=$(df -Pm /data | awk -v size="$2" 'END { printf "%.12f", size < $2 ? size / $2 : 1 }')
     exec /opt/hadoop/bin/hdfs datanode -Ddfs.datanode.same-disk-tiering.enabled=true \
         "-Ddfs.datanode.same-disk-tiering.capacity-ratio.percentage=[$share]file:///data/data"
@@ -79,14 +103,14 @@ is_redundant() {
     [ "$(field underReplicatedBlocks "$counts")" -gt 0 ] && [ "$(field decommissionOnlyReplicas "$counts")" = 0 ]
 }
 
-# Restored DataNodes have blocks that were written after the journals' backup, and lack those that were deleted. Either keeps a
-# NameNode in safe mode for good.
+# end_safe_mode_after_restore COUNT: restored DataNodes lack the blocks that were deleted after the journals' backup, and have
+# newer versions of those that were appended to. Either keeps a NameNode in safe mode for good.
 end_safe_mode_after_restore() {
     local name
     [ -e /data/.proffer-restored ] || return 0
     for name in $names; do
         until [ "$(value "$name" FSNamesystemState FSState)" = Operational ]; do
-            if find_active $names && [ "$(live "$name" | wc -l)" -ge "$(wc -w <<< "$members")" ]; then
+            if find_active $names && [ "$(live "$name" | wc -l)" -ge "$1" ]; then
                 # Block reports follow the registrations.
                 sleep 5
                 admin "$name" -safemode forceExit > /dev/null
@@ -100,7 +124,7 @@ end_safe_mode_after_restore() {
 
 case $1 in
     catch-up)
-        end_safe_mode_after_restore
+        end_safe_mode_after_restore "$4"
         # The NameNode updates its counts every 3 s, so one good poll is not enough.
         good=0 polls=3
         while :; do

@@ -22,10 +22,16 @@ case $1 in
     start)
         rm -f /data/founding
         : > /tmp/exclude
-        names=$(grep -o 'http-address[^/]*/name><value>[^<]*' /etc/hdfs/core-site.xml | cut -d '>' -f 3)
+        names=$(configured_names)
         copy_leaving "$names" || :
         while sleep 5; do copy_leaving "$names" || :; done &
-        exec /opt/hadoop/bin/hdfs namenode
+        [ -e /data/.proffer-restored ] || exec /opt/hadoop/bin/hdfs namenode
+        # No block may be allocated until every DataNode has run `drop_unknown_blocks`, which precedes its registration.
+        {
+            until [ "$(value "$self" FSNamesystemState FSState)" = Operational ]; do sleep 2; done
+            rm /data/.proffer-restored
+        } &
+        exec /opt/hadoop/bin/hdfs namenode "-Ddfs.namenode.safemode.min.datanodes=$(< /etc/hdfs/datanodes)"
         ;;
     # The journals accept one writer only, so a former leader cannot write even if it still runs.
     lead)
