@@ -115,7 +115,7 @@ end_safe_mode_after_restore() {
                 sleep 5
                 admin "$name" -safemode forceExit > /dev/null
             else
-                pause "waiting for both NameNodes and all DataNodes after a restore"
+                pause "a restore needs both NameNodes and $1 DataNodes; start them, or give up the missing volumes and run \`dfsadmin -safemode leave\`"
             fi
         done
     done
