@@ -1,9 +1,10 @@
-"""HDFS loses nothing through a failover, the removal of a DataNode, the replacement of each kind of node, and a reinstall."""
+"""HDFS loses nothing through a failover, the removal of a DataNode, the replacement of each kind of node, a restore and a reinstall."""
 
 import json
 import time
 
-from cluster import Cluster, until
+from backups import back_up, each_type
+from cluster import Cluster, get, until
 
 TEXT = "".join(f"line {number}\n" for number in range(100_000))
 
@@ -47,7 +48,22 @@ with Cluster() as cluster:
         cluster.run("package", "pod", "hdfs", *args, "--yes", "--timeout=15m")
         cluster.settle("hdfs")
 
+    def safe_mode() -> str:
+        leader = next(one for one in cluster.pods("hdfs") if one["leads"])
+        return get(f"http://{leader['address']}:{leader['ports']['http']}/jmx?get=Hadoop:service=NameNode,name=NameNodeInfo::Safemode")
+
     pod("start", "data", "0")
+    # Two restored DataNodes have every block, but the third may have blocks whose IDs a new file would get.
+    back_up(cluster, "hdfs")
+    each_type(cluster, "hdfs", "stop", "--yes", "--timeout=5m")
+    cluster.run("backup", "restore", "hdfs", "--overwrite")
+    for kind, indices in [("journal", "0,1,2"), ("name", "0,1"), ("data", "0,1")]:
+        cluster.call("package", "pod", "hdfs", "start", kind, indices, "--timeout=1s")
+    until("an active NameNode", lambda: any(one["leads"] for one in cluster.pods("hdfs")))
+    until("safe mode to wait for the third DataNode", lambda: "needs an additional 1 live datanodes" in safe_mode())
+    pod("start", "data", "2")
+    assert cluster.run("hdfs", "dfs", "-cat", "/first", "/second") == TEXT * 2
+
     # Small blocks with one replica each, so that every DataNode has some.
     cluster.run("hdfs", "dfs", "-Ddfs.blocksize=1m", "-put", "-", "/single", text=TEXT * 20)
     cluster.run("hdfs", "dfs", "-setrep", "-w", "1", "/single")
