@@ -12,7 +12,7 @@ drop_unknown_blocks() {
     # The blocks of another file system are in another directory, and stay.
     blocks=/data/data/current/$pool/current
     [ -d "$blocks" ] || return 0
-    # A cache of the list of replicas.
+    # The DataNode would load the deleted replicas from this cache.
     rm -f "$blocks/replicas"
     find "$blocks" -name 'blk_*[0-9]' | while mapfile -t -n 200 files && [ ${#files[@]} != 0 ]; do
         ids="${files[*]##*/}"
@@ -22,6 +22,7 @@ drop_unknown_blocks() {
             [[ $answer != *"Block ${file##*/} does not exist"* ]] || rm -f "$file" "$file"_*.meta
         done
     done
+    # They must not return after a power loss, once the NameNode has reused their IDs.
     sync -f "$blocks"
 }
 
