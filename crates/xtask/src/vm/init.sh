@@ -11,6 +11,8 @@ mount -t sysfs -o nosuid,nodev,noexec sys /sys
 grep -q ' /dev devtmpfs ' /proc/self/mounts || mount -t devtmpfs dev /dev
 exec </dev/null >/dev/ttyS0 2>&1
 stty -F /dev/ttyS0 raw -echo
+# As systemd does. The kernel's hard limit of 4,096 open files is too low for the tests of many ports.
+ulimit -Hn 524288
 # As udev does.
 ln -s /proc/self/fd /dev/fd
 for name in stdin:0 stdout:1 stderr:2; do

@@ -5,6 +5,8 @@ use std::process::Command;
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+
 use super::world::{
     alone, answers, assert_same, call, call_in_vain, container, inventory, machine, options, run, serve, tcp,
 };
@@ -230,6 +232,9 @@ fn writing_a_large_table_does_not_cause_another_write() {
         if lacks("nft") {
             return;
         }
+        // Each port holds a socket. The agent raises its limit in the same way.
+        let (_, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, hard, hard).unwrap();
         let directory = tempfile::tempdir().unwrap();
         let maker = Arc::new(Maker::open(options(&directory)).unwrap());
         let ports = Vec::from_iter((20_000..26_000).map(|port| tcp(port, port)));
