@@ -83,8 +83,8 @@ const PRODUCTS: [(&str, &str); 6] = [
     ("proffer-test-executor", "proffer-tests"),
     ("proffer-test-program", "proffer-tests"),
 ];
-/// Of the whole machine, booting included.
-const LIMIT: Duration = Duration::from_secs(40 * 60);
+/// Of the whole machine, booting included. All tests take about 45 minutes beside a build.
+const LIMIT: Duration = Duration::from_secs(60 * 60);
 
 /// What making and running the machine takes.
 const PROGRAMS: [Needed; 5] = [
