@@ -143,16 +143,21 @@ fn launches_leave_nothing() {
 #[derive(Debug, PartialEq, Eq)]
 struct Held {
     descriptors: usize,
+    /// The descriptors of cgroups that await reuse. Their number depends on the memory that the kernel has released.
+    cached: usize,
     threads: usize,
     memory_kib: u64,
 }
 
 fn held(pid: u32) -> Held {
-    let count = |dir: &str| fs::read_dir(format!("/proc/{pid}/{dir}")).map_or(0, Iterator::count);
+    let entries = |dir: &str| fs::read_dir(format!("/proc/{pid}/{dir}")).into_iter().flatten().flatten();
+    let (cached, others): (Vec<_>, Vec<_>) = entries("fd")
+        .filter_map(|entry| fs::read_link(entry.path()).ok())
+        .partition(|file| file.to_string_lossy().contains("/slot-") && file.exists());
     let status = fs::read_to_string(format!("/proc/{pid}/status")).expect("alive");
     let rss = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
     let memory_kib = rss.trim().trim_end_matches(" kB").parse().expect("a number");
-    Held { descriptors: count("fd"), threads: count("task"), memory_kib }
+    Held { descriptors: others.len(), cached: cached.len(), threads: entries("task").count(), memory_kib }
 }
 
 /// The machine's mounts of `dir`, and the namespaces of the processes that descend from `pid`.
@@ -177,7 +182,12 @@ fn count(dir: &Path) -> usize {
 
 fn launch_many() {
     let Some(mut bench) = bench() else { return };
+    // The supervisor must outlive the wait below, or a failure would not say what is left.
+    bench.options().supervisor_idle = 2 * PATIENCE;
+    bench.restart(&[]);
+    bench.expect("recovery ends", |event| *event == Event::Recovered);
     const AT_ONCE: usize = 20;
+    const FILES_PER_GROUP: usize = 13;
     let total = launches();
     let batch = |bench: &mut Bench| {
         let specs: Vec<_> =
@@ -215,6 +225,7 @@ fn launch_many() {
     loop {
         let now = (held(std::process::id()), held(supervisor), mounts_and_namespaces(&work, supervisor));
         if now.0.descriptors <= before.0.descriptors
+            && now.0.cached <= AT_ONCE * FILES_PER_GROUP
             && now.0.threads == before.0.threads
             && now.1.descriptors <= before.1.descriptors
             && now.2 == before.2
