@@ -50,7 +50,8 @@ const TOOLS: [Needed; 4] = [
     ("debootstrap", "debootstrap", "to make a clean Debian"),
 ];
 const DEBOOTSTRAP_LIMIT: Duration = Duration::from_secs(15 * 60);
-const LIMIT: Duration = Duration::from_secs(40 * 60);
+/// The steps take about 50 minutes beside a build.
+const LIMIT: Duration = Duration::from_secs(90 * 60);
 
 const UNIT: &str = "\
 [Unit]
