@@ -15,8 +15,11 @@ use tokio::sync::{mpsc, watch};
 use super::keys::Keys;
 use crate::make::News;
 
-/// A fault is reported once it has lasted this long. WireGuard repeats a handshake every 5 s, and the agent a failed set-up.
-const PATIENCE: Duration = Duration::from_secs(12);
+/// A failed set-up is reported once it has lasted this long, because the agent retries it.
+const SETUP_GRACE: Duration = Duration::from_secs(12);
+/// The same for a path. Two nodes learn each other's keys at the same moment, so their handshakes often collide. WireGuard
+/// retries a handshake after 5 s, and replaces a session that gets no reply after 15 s. Both can happen in a row.
+const PATH_GRACE: Duration = Duration::from_secs(30);
 /// The pause between probes, and the one while a path is in doubt.
 const PAUSE: Duration = Duration::from_secs(10);
 const SHORT_PAUSE: Duration = Duration::from_secs(1);
@@ -177,13 +180,13 @@ pub(super) async fn report(
         let knows_all = now.outcome.remote.keys().all(|id| now.ready.contains(id));
         let Ok(examined) = tokio::task::spawn_blocking(move || now.examine()).await else { return };
         failed_since = examined.is_err().then(|| failed_since.unwrap_or_else(Instant::now));
-        let lasts = failed_since.is_some_and(|since| since.elapsed() >= PATIENCE);
+        let lasts = failed_since.is_some_and(|since| since.elapsed() >= SETUP_GRACE);
         report.failure = examined.as_ref().err().filter(|_| lasts).map(|why| one_line(why));
         let failed = examined.unwrap_or_default();
         failing =
             failed.keys().map(|id| (*id, failing.get(id).copied().unwrap_or_else(Instant::now))).collect();
         let named = |only_small: bool| {
-            let lasting = failed.iter().filter(|(id, _)| failing[*id].elapsed() >= PATIENCE);
+            let lasting = failed.iter().filter(|(id, _)| failing[*id].elapsed() >= PATH_GRACE);
             let chosen = lasting.filter(|(_, reach)| (**reach == Reach::OnlySmall) == only_small);
             Vec::from_iter(chosen.map(|(id, _)| AgentId(*id)).take(PEERS_MAX))
         };
@@ -196,7 +199,7 @@ pub(super) async fn report(
         }
         send(&report);
         let is_in_doubt =
-            failing.values().chain(&failed_since).any(|since| since.elapsed() < PATIENCE + SHORT_PAUSE);
+            failing.values().chain(&failed_since).any(|since| since.elapsed() < PATH_GRACE + SHORT_PAUSE);
         pause = Some(if is_in_doubt { SHORT_PAUSE } else { PAUSE });
     }
 }

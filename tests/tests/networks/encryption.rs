@@ -200,6 +200,21 @@ async fn encryption_starts_rotates_and_ends_without_a_lost_packet() {
     ran_on();
 }
 
+/// Handshakes that two nodes start at the same moment cancel each other, which can delay a healthy path as long.
+#[tokio::test]
+async fn three_lost_handshakes_do_not_fail_the_command() {
+    let Some(cluster) = prepare("three_lost_handshakes_do_not_fail_the_command", 2) else { return };
+    let cluster = cluster.started().await;
+    let _tasks = tasks(&cluster).await;
+    // A handshake's first message has the type 1.
+    let rule = "udp dport 4793 @th,64,8 1 numgen inc mod 1000 < 3 counter drop";
+    (0..2).for_each(|agent| firewall(&cluster, agent, rule));
+    good(cli(&cluster, "cluster set network-encryption true").await);
+    let rules = on_node(&cluster, 0, "nft list table ip site");
+    assert!(rules.contains("counter packets 3 "), "{rules}");
+    ran_on();
+}
+
 #[tokio::test]
 async fn a_blocked_port_delays_encryption_and_later_stops_traffic() {
     let Some(cluster) = prepare("a_blocked_port_delays_encryption_and_later_stops_traffic", 2) else {
