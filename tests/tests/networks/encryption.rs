@@ -200,7 +200,7 @@ async fn encryption_starts_rotates_and_ends_without_a_lost_packet() {
     ran_on();
 }
 
-/// Handshakes that two nodes start at the same moment cancel each other, which can delay a healthy path as long.
+/// Colliding handshakes can delay a healthy path by 15 s. Dropping three causes the same delay in every run.
 #[tokio::test]
 async fn three_lost_handshakes_do_not_fail_the_command() {
     let Some(cluster) = prepare("three_lost_handshakes_do_not_fail_the_command", 2) else { return };
