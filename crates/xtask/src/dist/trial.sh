@@ -143,9 +143,18 @@ hang() {
 }
 
 crash() {
+    # The first restart fails, as it does with 219/CGROUP if the unit's old cgroup still exists.
+    mkdir -p /run/systemd/system/proffer-tasks.service.d
+    printf '[Service]\nExecStartPre=/bin/sh -c "! rm /root/fail-once"\n' >/run/systemd/system/proffer-tasks.service.d/fail.conf
+    touch fail-once
+    systemctl daemon-reload
     systemctl kill --kill-whom=main --signal=KILL proffer-tasks
     until_true 100 only_early
+    until_true 100 test ! -e fail-once
     until_true 100 systemctl --quiet is-active proffer-tasks
+    until_true 100 systemctl --quiet is-active proffer-agent
+    rm -r /run/systemd/system/proffer-tasks.service.d
+    systemctl daemon-reload
     run || die "a task in the new unit"
     start_tasks last 5 || die "tasks in the new unit"
 }
