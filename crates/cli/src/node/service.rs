@@ -45,18 +45,17 @@ pub(crate) struct Service {
 impl Service {
     /// Starts `proffer-KIND` with the settings `KIND.toml`, unless it `runs`.
     pub(crate) fn start(kind: &'static str, places: &Places, runs: bool) -> Result<Self, Failure> {
-        let deadline = Instant::now() + PATIENCE;
         if is_systemd(places) {
             // The units' dependencies on mounts are generated from the settings. The next boot does that too.
             let _ = Command::new("systemctl").arg("daemon-reload").stdin(Stdio::null()).output();
             systemctl(&["enable", "--now"], kind)?;
-            return Ok(Self { kind, log: None, child: None, deadline, progress: None });
+            return Ok(Self { kind, log: None, child: None, deadline: deadline(), progress: None });
         }
         let path = places.log_dir.join(format!("{kind}.log"));
         let mut command = command(kind);
         command.arg("--config").arg(places.config_dir.join(format!("{kind}.toml")));
         let child = if runs { None } else { Some(spawn(command, &path)?) };
-        Ok(Self { kind, log: Some(path), child, deadline, progress: None })
+        Ok(Self { kind, log: Some(path), child, deadline: deadline(), progress: None })
     }
 
     /// Reports on standard error while the daemon is not ready.
@@ -72,10 +71,12 @@ impl Service {
         }
     }
 
-    /// Has a daemon that ran before begin anew. Tasks go on.
-    pub(crate) fn restart(&self) -> Result<(), Failure> {
+    /// Restarts a daemon that was already running. Tasks keep running.
+    pub(crate) fn restart(&mut self) -> Result<(), Failure> {
         if self.log.is_none() {
-            return systemctl(&["restart"], self.kind);
+            systemctl(&["restart"], self.kind)?;
+            self.deadline = deadline();
+            return Ok(());
         }
         let what = format!("proffer-{} is already running and has not loaded its new keys", self.kind);
         Err(Failure::new(Code::Conflict, what).next("restart it to complete the join; tasks keep running"))
@@ -104,6 +105,11 @@ impl Service {
         sleep(LOOK_EVERY).await;
         Ok(())
     }
+}
+
+/// The deadline of a daemon that has just started. The time that `systemctl` took does not count: on a busy machine, that can be a minute.
+fn deadline() -> Instant {
+    Instant::now() + PATIENCE
 }
 
 /// Whether systemd starts the daemons of these directories.

@@ -163,7 +163,18 @@ crash() {
 secure() {
     until_true 100 early_and_last
     tasks >running
-    proffer init >printed || die "init"
+    # A busy systemd must not use up the 60 s that `init` gives the master, which then misses the first request.
+    mkdir busy
+    cat >busy/systemctl <<END
+#!/bin/sh
+/usr/bin/systemctl "\$@" || exit
+[ "\$1" = enable ] || exit 0
+sleep 61
+kill -STOP $(pid proffer-master)
+(sleep 6 && kill -CONT $(pid proffer-master)) >/dev/null 2>&1 &
+END
+    chmod +x busy/systemctl
+    PATH=/root/busy:$PATH proffer init >printed || die "init"
     grep -q pft_ printed || die "no token"
     PROFFER_TOKEN=$(grep -o 'pft_[a-z0-9_]*' printed | head -n 1)
     export PROFFER_TOKEN
