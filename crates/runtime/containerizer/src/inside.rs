@@ -10,14 +10,12 @@ use std::path::Path;
 use std::{io, thread};
 
 use nix::sched::{CloneFlags, setns};
-use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, Uid, fstat, fstatfs, openat2};
+use proffer_launcher::open_confined;
+use rustix::fs::{Gid, OFlags, ResolveFlags, Uid, fstat, fstatfs};
 use rustix::thread::{
     CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_thread_groups, set_thread_res_gid,
     set_thread_res_uid,
 };
-
-/// How often a path is resolved if renames elsewhere on the node interrupt that.
-const ATTEMPTS: usize = 64;
 
 /// A container's root, network and user.
 #[derive(Debug)]
@@ -84,11 +82,7 @@ impl Inside {
     /// Also for a file of the kernel, whose content depends on the process that reads it.
     pub fn resolve(&self, path: &Path) -> io::Result<OwnedFd> {
         let (path, how) = (Path::new(".").join(path), ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS);
-        let mut attempts = (0..ATTEMPTS)
-            .map(|_| openat2(&self.root, &path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), how));
-        let found = attempts
-            .find(|it| !matches!(it, Err(rustix::io::Errno::AGAIN)))
-            .ok_or(rustix::io::Errno::AGAIN)??;
+        let found = open_confined(&self.root, &path, OFlags::PATH, how)?;
         // The kernel's own file systems have no blocks. Nor has a tmpfs without a limit.
         let system = fstatfs(&found)?;
         if system.f_blocks == 0 && i128::from(system.f_type) != i128::from(libc::TMPFS_MAGIC) {

@@ -3,14 +3,13 @@
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, fstat, mkdirat, openat2};
+use rustix::fs::{Gid, Mode, OFlags, ResolveFlags, Uid, fchmod, fchown, fstat, mkdirat};
 use rustix::io::Errno;
 
 /// Opens `path`, or `dir` itself if it is empty.
 pub fn open(dir: impl AsFd, path: impl AsRef<Path>, flags: OFlags) -> Result<OwnedFd, Errno> {
     let path = Some(path.as_ref()).filter(|it| !it.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
-    let mode = Mode::from_raw_mode(if flags.contains(OFlags::CREATE) { 0o600 } else { 0 });
-    openat2(dir, path, flags | OFlags::CLOEXEC, mode, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)
+    crate::open_confined(dir, path, flags, ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS)
 }
 
 /// Opens a directory. Missing ones on the way are created with `mode`, and with the owner of their parent.

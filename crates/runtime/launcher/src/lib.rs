@@ -62,6 +62,7 @@ mod payload;
 pub mod proc;
 mod reexec;
 mod request;
+mod resolve;
 mod rlimits;
 mod root;
 pub mod seccomp;
@@ -89,6 +90,7 @@ pub use request::{
     Call, EXECUTOR_PATH, GROUP_PATH, INHERITED_MAX, Isolation, Limit, MOUNTS_MAX, Mount, Request,
     SANDBOX_PATH, Sandbox, WindowSize,
 };
+pub use resolve::open_confined;
 pub use root::{
     LAYERS_MAX, Owners, RootDir, RootFile, RootLink, RootMount, RootSource, RootSpec, RootUpper, Roots,
     make_read_only, shift_owners,

@@ -19,7 +19,7 @@ use proffer_network::{LazyMaker, Maker, Port, Protocol};
 use proffer_types::LaunchId;
 use proffer_types::container::{Container, File, Network};
 use proffer_types::ports::{PortMapping, mappings};
-use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
+use rustix::fs::{OFlags, ResolveFlags};
 use rustix::io::Errno;
 
 use super::devices::is_in_dev;
@@ -351,8 +351,8 @@ impl Attachments {
 /// Appends a line to the /etc/hosts that was written for a container. No code of the task has run yet.
 pub(super) fn add_host(root: &OwnedFd, address: Ipv4Addr, names: &str) -> Result<(), Error> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_XDEV | ResolveFlags::NO_MAGICLINKS;
-    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let written = match openat2(root, "etc/hosts", flags, Mode::empty(), resolve) {
+    let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::NOFOLLOW | OFlags::NONBLOCK;
+    let written = match proffer_launcher::open_confined(root, "etc/hosts", flags, resolve) {
         Ok(file) => fs::File::from(file).write_all(format!("{address} {names}\n").as_bytes()),
         // A volume covers it, whose files are not ours to change.
         Err(Errno::XDEV) => Ok(()),

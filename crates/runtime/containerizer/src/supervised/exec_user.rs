@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use proffer_launcher::User;
+use proffer_launcher::{User, open_confined};
 use proffer_types::LaunchId;
 use proffer_wire::supervisor::v1 as pb;
-use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, fstatfs, open, openat2};
+use rustix::fs::{FileType, Mode, OFlags, ResolveFlags, fstat, fstatfs, open};
 
 use super::confine::Confinement;
 use super::machine::Machine;
@@ -71,7 +71,7 @@ fn root_of(confinement: &Confinement, launch: LaunchId, is_elevated: bool) -> Op
 /// of the kernel that only the node's root may read.
 fn read(root: &OwnedFd, path: &str) -> Option<String> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let found = openat2(root, path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty(), resolve).ok()?;
+    let found = open_confined(root, path, OFlags::PATH, resolve).ok()?;
     let stat = fstat(&found).ok()?;
     #[allow(clippy::unnecessary_cast, reason = "the types differ between C libraries")]
     let is_kernels = [libc::PROC_SUPER_MAGIC as i64, libc::SYSFS_MAGIC as i64]

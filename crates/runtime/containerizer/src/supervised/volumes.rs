@@ -12,7 +12,7 @@ use proffer_types::text::hex;
 use proffer_types::{LaunchId, Role};
 use rustix::fs::{
     AtFlags, CWD, Dir, Gid, Mode, OFlags, ResolveFlags, StatVfsMountFlags, Uid, chmodat, fchown, fstat,
-    fstatvfs, openat, openat2,
+    fstatvfs, openat,
 };
 use rustix::io::Errno;
 
@@ -292,7 +292,7 @@ pub(super) fn open(dirs: &[PathBuf], path: &Path, writable: bool) -> Result<Owne
     }
     let below = if below.as_os_str().is_empty() { Path::new(".") } else { below };
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    let volume = openat2(&allowed, below, flags, Mode::empty(), resolve).map_err(failed)?;
+    let volume = proffer_launcher::open_confined(&allowed, below, flags, resolve).map_err(failed)?;
     // If `nosuid` is all that protects the allowed directory, every file system that the task can write to needs it.
     let needs_nosuid = writable && admits_others(&allowed).map_err(failed)?;
     if needs_nosuid && !is_nosuid(&volume).map_err(failed)? {
@@ -356,5 +356,27 @@ mod tests {
                 Err(why) => assert!((others || !is_root) && why.contains("chmod go-x"), "{open_to:o}: {why}"),
             }
         }
+    }
+
+    #[test]
+    fn renames_elsewhere_do_not_fail_a_link_through_a_parent_directory() {
+        let place = tempfile::tempdir().expect("a directory");
+        let at = |path: &str| place.path().join(path);
+        for path in ["allowed/a", "allowed/b", "renamed"] {
+            fs::create_dir_all(at(path)).expect("directories");
+        }
+        symlink("../b", at("allowed/a/up")).expect("a link");
+        let (dirs, link) = ([at("allowed")], at("allowed/a/up"));
+        std::thread::scope(|scope| {
+            let renames = scope.spawn(|| {
+                for _ in 0..10_000 {
+                    fs::rename(at("renamed"), at("other")).expect("rename");
+                    fs::rename(at("other"), at("renamed")).expect("rename back");
+                }
+            });
+            while !renames.is_finished() {
+                assert_eq!(open(&dirs, &link, false).err(), None);
+            }
+        });
     }
 }
