@@ -1,6 +1,9 @@
 //! Exit codes of `proffer run`.
 
+use proffer_records::run::plan::{self, Plan};
 use proffer_types::{Reason, Status, TaskState};
+
+use crate::render::{tell, text};
 
 /// Proffer could not start the task.
 pub(crate) const NOT_STARTED: u8 = 125;
@@ -10,6 +13,8 @@ pub(crate) const INTERRUPTED: u8 = 130;
 pub(crate) const BROKEN_PIPE: u8 = 141;
 /// SIGTERM.
 pub(crate) const TERMINATED: u8 = 143;
+/// Failures that are listed one by one.
+const FAILURES_LISTED: usize = 10;
 
 /// The exit code for a final status: the task's own, 128+n after signal n, 137 if it ran out of memory, 125 if it was
 /// never started, 126 or 127 as in sh, else 1.
@@ -80,6 +85,39 @@ pub(crate) fn words(status: &Status) -> String {
     let parts = [status.state.name().to_owned(), why, crate::render::text::clean(&status.message)];
     let parts: Vec<String> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     parts.join(": ")
+}
+
+/// Prints which tasks failed, and returns the exit code.
+pub(super) fn verdict(plan: &Plan, framework: &str, quiet: bool) -> u8 {
+    let code_of = |end: &plan::End| end.status.as_ref().map_or(1, code);
+    let describe = |end: &plan::End| {
+        end.status
+            .as_ref()
+            .map_or_else(|| "its result is unknown: the cluster no longer keeps the task".to_owned(), words)
+    };
+    let failed: Vec<&plan::End> = plan.ends().values().filter(|end| code_of(end) != 0).collect();
+    if plan.total() == 1 {
+        let Some(end) = failed.first() else { return 0 };
+        // An exit code of the program itself needs no explanation.
+        let own = end.status.as_ref().is_some_and(|status| status.reason == Reason::ExitCode);
+        if !own && !quiet {
+            tell!("proffer: task {framework}/{}: {}", text::clean(end.task.as_str()), describe(end));
+        }
+        return code_of(end);
+    }
+    if failed.is_empty() {
+        return 0;
+    }
+    if !quiet {
+        tell!("proffer: {} of {} tasks failed:", failed.len(), plan.total());
+        for end in failed.iter().take(FAILURES_LISTED) {
+            tell!("  {framework}/{}: {}", text::clean(end.task.as_str()), describe(end));
+        }
+        if failed.len() > FAILURES_LISTED {
+            tell!("  and {} more: proffer task list --framework {framework}", failed.len() - FAILURES_LISTED);
+        }
+    }
+    1
 }
 
 #[cfg(test)]

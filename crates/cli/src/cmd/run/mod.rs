@@ -3,6 +3,7 @@
 pub(crate) mod exit;
 mod launched;
 mod manner;
+mod notices;
 pub(crate) mod output;
 mod signals;
 pub(super) mod spec;
@@ -13,14 +14,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use proffer_client::rows::AgentRow;
 use proffer_client::{
     Accepted, CallError, Ended, Event, EventStream, Handle, Offer, Options, RefusedKind, Scheduler,
-    Unavailability,
 };
 use proffer_records::Volume;
-use proffer_records::run::plan::{self, Copy, IMAGE_TRIES, Plan, Step, has_tag};
+use proffer_records::run::plan::{Copy, IMAGE_TRIES, Plan, Step, has_tag};
 use proffer_records::run::{Placement, Request, persistent};
 use proffer_types::record::TaskSpec;
 use proffer_types::{AgentId, ErrorReason, FrameworkInfo, Status, TaskId};
@@ -41,14 +41,10 @@ use signals::Signals;
 const STREAMS_MAX: u32 = 32;
 /// How long nothing may happen before the reason is printed.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// How often to check whether the reason has changed.
-const EXPLAIN_EVERY: Duration = Duration::from_secs(15);
 /// How long the removal of the framework may delay the exit.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an agent that failed to start a task is passed over.
 const BROKEN_PAUSE: Duration = Duration::from_millis(300);
-/// Failures that are listed one by one.
-const FAILURES_LISTED: usize = 10;
 
 /// The result of a call to the cluster, or of a reader.
 enum Outcome {
@@ -193,7 +189,7 @@ pub(super) async fn launch(
     if !out.is_quiet() {
         tell!("framework {}", identity.framework.text(identity.cluster.tag()));
     }
-    let bar = args.array.filter(|_| !out.is_quiet() && !args.detach).and_then(progress_bar);
+    let bar = args.array.filter(|_| !out.is_quiet() && !args.detach).and_then(notices::progress_bar);
     let (printer, done) = Printer::beside(bar.clone());
     let gap = printer.gap.clone();
     let run = Run {
@@ -318,7 +314,7 @@ impl Run<'_> {
             Stop::No if detached => {
                 launched::print(cluster, &identity, &plan.tasks(), has_ports, out).await.map(|()| 0)
             }
-            Stop::No => Ok(verdict(&plan, &framework, out.is_quiet())),
+            Stop::No => Ok(exit::verdict(&plan, &framework, out.is_quiet())),
         }
     }
 
@@ -376,7 +372,7 @@ impl Run<'_> {
             }
             Event::AgentUnavailability { agent, unavailability } => {
                 let agent = agent.text(self.handle.identity().cluster.tag());
-                self.notice(&leaving(&agent, unavailability.as_ref()));
+                self.notice(&notices::leaving(&agent, unavailability.as_ref()));
             }
             Event::Rescinded(_)
             | Event::Reconciled { .. }
@@ -658,144 +654,6 @@ impl Run<'_> {
     fn can_run_on(&self, agent: &AgentRow) -> bool {
         self.spec.placement_needs().all(|need| agent.features.contains(need))
     }
-
-    fn has_notice(&self) -> bool {
-        let starves = self.explain_at.is_some() && self.stop == Stop::No;
-        let lost = self.lost_since.is_some() && !self.lost_told;
-        // A volume can be destroyed meanwhile, which a quiet run must notice too.
-        (!self.out.is_quiet() || !self.spec.container.persistent.is_empty()) && (starves || lost)
-    }
-
-    fn next_notice(&self) -> Instant {
-        let lost = self.lost_since.filter(|_| !self.lost_told).map(|since| since + PATIENCE);
-        self.explain_at.into_iter().chain(lost).min().unwrap_or_else(Instant::now)
-    }
-
-    async fn give_notice(&mut self) {
-        if self.lost_since.is_some_and(|since| since.elapsed() >= PATIENCE) && !self.lost_told {
-            self.lost_told = true;
-            let report = self.handle.seek_report().await;
-            let masters: Vec<String> =
-                report.into_iter().map(|(master, why)| format!("{master}: {why}")).collect();
-            self.notice(&format!("no leader is responding; still trying ({})", masters.join("; ")));
-        }
-        if self.explain_at.is_some_and(|at| at <= Instant::now()) {
-            self.explain_at = Some(Instant::now() + EXPLAIN_EVERY);
-            let volumes = match mounted_volumes(self.cluster, &self.spec).await {
-                Err(failure) if failure.code == Code::NotStarted => return self.fail(failure),
-                other => other.unwrap_or_default(),
-            };
-            if let Some(why) = persistent::waits_for(&volumes) {
-                return self.explain(text::clean(&why));
-            }
-            if let Some(why) = wait::for_quota(self.cluster, &self.role, &self.spec.resources).await {
-                return self.explain(text::clean(&why));
-            }
-            // Without an answer nothing is known of agents; that no leader answers is said above.
-            let Ok(mut agents) = self.cluster.admin.clone().with_deadline(PATIENCE).agents().await else {
-                return;
-            };
-            if let Some(why) =
-                self.placement.mismatch(agents.iter().map(|it| (&*it.hostname, &it.attributes)))
-            {
-                let next = "`proffer agent show` lists an agent's attributes; Ctrl-C to give up";
-                return self.explain(format!("waiting for an agent: {} ({next})", text::clean(&why)));
-            }
-            agents.retain(|agent| self.placement.allows(&agent.hostname, &agent.attributes));
-            if let Some(volume) = volumes.first() {
-                let agent = agents.iter().find(|agent| agent.id.0 == volume.row.agent_id);
-                let why = wait::on_agent_of(volume, &self.spec.resources, self.ports, &self.role, agent);
-                return self.explain(text::clean(&why));
-            }
-            if agents.iter().any(|agent| self.can_run_on(agent)) {
-                agents.retain(|agent| self.can_run_on(agent));
-            }
-            let why = wait::explain(&self.spec.resources, self.ports, &self.role, &agents);
-            self.explain(why + if self.revocable { wait::revocable(&agents) } else { "" });
-        }
-    }
-
-    /// Says what is waited for, unless that was said last.
-    fn explain(&mut self, text: String) {
-        if text != self.explained {
-            self.notice(&text);
-            self.explained = text;
-        }
-    }
-
-    fn notice(&self, text: &str) {
-        if !self.out.is_quiet() {
-            let print = || tell!("proffer: {text}");
-            self.bar.as_ref().map_or_else(print, |bar| bar.suspend(print));
-        }
-    }
-
-    fn show_progress(&self) {
-        if let Some(bar) = &self.bar {
-            let ends = self.plan.ends();
-            bar.set_position(ends.len() as u64);
-            bar.set_message(format!("{} running", self.plan.live().count()));
-        }
-    }
-}
-
-/// What it means for our tasks that an agent is taken out of service. A command is not run twice: it may still end in
-/// time, and otherwise it is launched again only with `--retries`.
-fn leaving(agent: &str, unavailability: Option<&Unavailability>) -> String {
-    match unavailability {
-        Some(planned) => {
-            let left = text::age(0, u64::try_from(planned.begins_in.as_millis()).unwrap_or(u64::MAX));
-            format!(
-                "agent {agent} is taken out of service: a task there is killed unless it ends within {left}"
-            )
-        }
-        None => format!("agent {agent} stays in service: its tasks keep running"),
-    }
-}
-
-/// Prints which tasks failed, and returns the exit code.
-fn verdict(plan: &Plan, framework: &str, quiet: bool) -> u8 {
-    let code_of = |end: &plan::End| end.status.as_ref().map_or(1, exit::code);
-    let words = |end: &plan::End| {
-        end.status.as_ref().map_or_else(
-            || "its result is unknown: the cluster no longer keeps the task".to_owned(),
-            exit::words,
-        )
-    };
-    let failed: Vec<&plan::End> = plan.ends().values().filter(|end| code_of(end) != 0).collect();
-    if plan.total() == 1 {
-        let Some(end) = failed.first() else { return 0 };
-        // An exit code of the program itself needs no explanation.
-        let own = end.status.as_ref().is_some_and(|status| status.reason == proffer_types::Reason::ExitCode);
-        if !own && !quiet {
-            tell!("proffer: task {framework}/{}: {}", text::clean(end.task.as_str()), words(end));
-        }
-        return code_of(end);
-    }
-    if failed.is_empty() {
-        return 0;
-    }
-    if !quiet {
-        tell!("proffer: {} of {} tasks failed:", failed.len(), plan.total());
-        for end in failed.iter().take(FAILURES_LISTED) {
-            tell!("  {framework}/{}: {}", text::clean(end.task.as_str()), words(end));
-        }
-        if failed.len() > FAILURES_LISTED {
-            tell!("  and {} more: proffer task list --framework {framework}", failed.len() - FAILURES_LISTED);
-        }
-    }
-    1
-}
-
-fn progress_bar(total: u32) -> Option<ProgressBar> {
-    use std::io::IsTerminal;
-    if !std::io::stderr().is_terminal() {
-        return None;
-    }
-    let bar = ProgressBar::new(total.into());
-    let style = ProgressStyle::with_template("{bar:30} {pos}/{len} ended, {msg}, {elapsed}");
-    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    Some(bar)
 }
 
 fn hostname() -> String {
