@@ -143,7 +143,8 @@ hang() {
 }
 
 crash() {
-    # The first restart fails, as it does with 219/CGROUP if the unit's old cgroup still exists.
+    # Make the first restart fail. Real restarts of this unit have failed once with 219/CGROUP.
+    before=$(pid proffer-agent)
     mkdir -p /run/systemd/system/proffer-tasks.service.d
     printf '[Service]\nExecStartPre=/bin/sh -c "! rm /root/fail-once"\n' >/run/systemd/system/proffer-tasks.service.d/fail.conf
     touch fail-once
@@ -153,6 +154,7 @@ crash() {
     until_true 100 test ! -e fail-once
     until_true 100 systemctl --quiet is-active proffer-tasks
     until_true 100 systemctl --quiet is-active proffer-agent
+    [ "$(pid proffer-agent)" != "$before" ] || die "the agent was not restarted with the tasks unit"
     rm -r /run/systemd/system/proffer-tasks.service.d
     systemctl daemon-reload
     run || die "a task in the new unit"
